@@ -15,7 +15,7 @@ type Conn struct {
 
 // ExecContext runs a statement that returns no rows.
 func (c Conn) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
-	query, args, err := c.dialect.prepare(ctx, c.Conn, query, args)
+	query, args, err := c.dialect.adaptAndRunLeading(ctx, c.Conn, query, args)
 	if err != nil {
 		return nil, err
 	}
@@ -24,7 +24,7 @@ func (c Conn) ExecContext(ctx context.Context, query string, args ...any) (sql.R
 
 // QueryContext runs a query and returns its rows.
 func (c Conn) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
-	query, args, err := c.dialect.prepare(ctx, c.Conn, query, args)
+	query, args, err := c.dialect.adaptAndRunLeading(ctx, c.Conn, query, args)
 	if err != nil {
 		return nil, err
 	}
@@ -33,7 +33,7 @@ func (c Conn) QueryContext(ctx context.Context, query string, args ...any) (*sql
 
 // Scan runs a query and scans its first row into dest.
 func (c Conn) Scan(ctx context.Context, query string, args []any, dest ...any) error {
-	query, args, err := c.dialect.prepare(ctx, c.Conn, query, args)
+	query, args, err := c.dialect.adaptAndRunLeading(ctx, c.Conn, query, args)
 	if err != nil {
 		return err
 	}

@@ -12,13 +12,13 @@ import (
 // and reporting errors. It doesn't translate SQL: each subpackage has its own statements for each
 // database, and picks them with [Choose].
 type Dialect interface {
-	// prepare converts a query and its arguments to the form that the driver accepts. If the query
-	// has several statements and they can't be sent together, prepare runs all but the last, and
-	// returns that one.
+	// adaptAndRunLeading converts a query and its arguments to the form that the driver accepts. If
+	// the query has several statements and they can't be sent together, adaptAndRunLeading runs all
+	// but the last, and returns that one.
 	//
 	// A query's parameters must first appear in ascending order, because some SQLite drivers bind
 	// them by order of appearance.
-	prepare(ctx context.Context, conn *sql.Conn, query string, args []any) (string, []any, error)
+	adaptAndRunLeading(ctx context.Context, conn *sql.Conn, query string, args []any) (string, []any, error)
 
 	// Begin begins one of the store's own transactions.
 	Begin(ctx context.Context, conn *sql.Conn) error

@@ -19,22 +19,20 @@ type BoundSQL string
 // Bind replaces $1, $2 and so on in a MySQL query with the arguments as escaped literals. A
 // prepared statement would cost another round trip, and would convert strings to the session's
 // character set, which a handler may have changed.
-//
-// Bind also fills in {shardKey}. A query with that mark must take the event ID as $2; see
-// [shardKeyFromArgs].
 func Bind(query string, args ...any) string {
+	// Replace everything in a single pass, since a value may itself look like a placeholder.
+	return strings.NewReplacer(argReplacements(args)...).Replace(query)
+}
+
+// argReplacements pairs $1, $2 and so on with the arguments' literals, for [strings.NewReplacer].
+func argReplacements(args []any) []string {
 	replacements := make([]string, 0, 2*len(args))
 
 	// Go backward so that the replacer tries $10 before $1.
 	for i, arg := range slices.Backward(args) {
 		replacements = append(replacements, "$"+strconv.Itoa(i+1), literal(arg))
 	}
-	if strings.Contains(query, shardKeyMark) {
-		replacements = append(replacements, shardKeyMark, stringLiteral(shardKeyFromArgs(args)))
-	}
-
-	// Replace everything in a single pass, since a value may itself look like a placeholder.
-	return strings.NewReplacer(replacements...).Replace(query)
+	return replacements
 }
 
 // literal returns the SQL for an argument. Types without a case of their own aren't escaped, so

@@ -22,11 +22,11 @@ const (
 	// fallbackShardKey stands in for a missing shard key. Every type of vindex accepts it.
 	fallbackShardKey = "0"
 
-	// shardKeyMark stands for the shard key of the event that a statement is about.
-	shardKeyMark = "{shardKey}"
+	// shardKeyPlaceholder stands for the shard key of the event that a statement is about.
+	shardKeyPlaceholder = "{shardKey}"
 
-	// eventIDArgIndex is where a statement that contains shardKeyMark must have the event ID among
-	// its arguments. It corresponds to $2.
+	// eventIDArgIndex is where a statement that contains shardKeyPlaceholder must have the event ID
+	// among its arguments. It corresponds to $2.
 	eventIDArgIndex = 1
 )
 
@@ -113,41 +113,45 @@ func ShardKeyOf(eventID string) (string, bool) {
 	return shardKey, true
 }
 
-// marks returns the marks that add the shard key to a MySQL statement about one event, so that
-// vtgate routes it to a single shard. If s is nil, they all expand to nothing.
+// shardPlaceholders returns the placeholders that add the shard key to a MySQL statement about one
+// event, so that vtgate routes it to a single shard. Without a shard key, they all expand to
+// nothing.
 //
 // A statement that uses {shardValue} or {onShard} must take the event ID as $2; see
-// [shardKeyFromArgs].
-func (s *Sharding) marks() Placeholders {
-	marks := Placeholders{
+// [bindWithShardKey].
+func (t *Tables) shardPlaceholders() Placeholders {
+	placeholders := Placeholders{
 		// These two open the column list and the value list of an INSERT.
 		"shardColumn": "shard_key, ",
-		"shardValue":  shardKeyMark + ", ",
+		"shardValue":  shardKeyPlaceholder + ", ",
 
 		// This opens a WHERE clause. Its optional argument is a table alias with a dot.
-		"onShard": "{arg}shard_key = " + shardKeyMark + " and ",
+		"onShard": "{arg}shard_key = " + shardKeyPlaceholder + " and ",
 
 		// This wraps any other SQL that only tables with a shard key need.
 		"ifSharded": "{arg}",
 	}
 
-	if s == nil {
-		for name := range marks {
-			marks[name] = ""
+	if t.Sharding == nil {
+		for name := range placeholders {
+			placeholders[name] = ""
 		}
 	}
-	return marks
+	return placeholders
 }
 
-// shardKeyFromArgs returns the value of {shardKey} for a statement with the given arguments.
+// bindWithShardKey is like [Bind] for a statement about one event, and also fills in {shardKey}.
 //
 // By convention, a statement about one event takes the subscriber ID as $1 and the event ID as $2.
 // Deriving the shard key from $2 lets callers pass the same arguments on every database, sharded or
-// not. A statement that used the mark with anything else as $2 would be routed to the wrong shard.
-func shardKeyFromArgs(args []any) string {
+// not. A statement that used the placeholder with anything else as $2 would be routed to the wrong
+// shard.
+func bindWithShardKey(query string, args []any) string {
 	eventID := fmt.Sprint(args[eventIDArgIndex])
 
 	// If the event ID has no shard key, the fallback keeps the statement valid.
 	shardKey, _ := ShardKeyOf(eventID)
-	return shardKey
+
+	replacements := append(argReplacements(args), shardKeyPlaceholder, stringLiteral(shardKey))
+	return strings.NewReplacer(replacements...).Replace(query)
 }

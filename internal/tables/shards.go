@@ -22,12 +22,12 @@ const (
 // shard. Statements about many events need this, because they're too complex for vtgate to plan
 // across shards. If a shard fails, EachShard continues with the others and returns all the errors.
 //
-// The tables must have a shard key. Plain MySQL counts as a single shard.
+// Unless the tables are on Vitess and have a shard key, they count as a single shard.
 func (t *Tables) EachShard(ctx context.Context, do func(shard *Tables) error) error {
-	keyspace := t.Sharding.Keyspace
-	if keyspace == "" {
+	if !t.hasShards() {
 		return do(t)
 	}
+	keyspace := t.Sharding.Keyspace
 
 	// The list isn't cached, because shards can be split or merged at any time.
 	names, err := t.listShards(ctx, keyspace)
@@ -43,13 +43,27 @@ func (t *Tables) EachShard(ctx context.Context, do func(shard *Tables) error) er
 	return errs
 }
 
-// AllShards returns tables that send each statement to all shards at once. It returns nil unless
-// the tables are on Vitess and have a shard key.
-func (t *Tables) AllShards() *Tables {
-	if t.Sharding == nil || t.Sharding.Keyspace == "" {
-		return nil
+// WriteAllShards runs an UPDATE or DELETE on all shards at once. It does so without a transaction,
+// so that each shard can commit independently of any that are down. Tables without shards use
+// [Tables.Write].
+func (t *Tables) WriteAllShards(ctx context.Context, statement string, args ...any) error {
+	exec := func(conn Conn) error {
+		_, err := conn.ExecContext(ctx, statement, args...)
+		return err
 	}
-	return t.withTarget(t.Sharding.Keyspace + fullKeyRange)
+	if !t.hasShards() {
+		return t.Write(ctx, exec)
+	}
+
+	shards := t.withTarget(t.Sharding.Keyspace + fullKeyRange)
+	return shards.WithConn(ctx, nil, func(conn *sql.Conn) error {
+		return exec(shards.On(conn))
+	})
+}
+
+// hasShards reports whether the tables are on Vitess and have a shard key.
+func (t *Tables) hasShards() bool {
+	return t.Sharding != nil && t.Sharding.Keyspace != ""
 }
 
 // listShards returns the names of a keyspace's shards, such as "shop/-80".
@@ -69,7 +83,8 @@ func (t *Tables) listShards(ctx context.Context, keyspace string) ([]string, err
 }
 
 // withTarget returns tables that send every statement to a vtgate target. Don't insert through
-// them: targeting bypasses the vindex, so rows could land on the wrong shard.
+// them: targeting bypasses the vindex, so rows could land on the wrong shard. The result has no
+// Sharding, so it counts as a single shard.
 func (t *Tables) withTarget(target string) *Tables {
 	return &Tables{
 		Dialect: t.Dialect,

@@ -13,7 +13,10 @@ const statementSeparator = ";\n"
 // the end of a line.
 func LastStatement(text string) string {
 	semicolon := strings.LastIndex(text, statementSeparator)
-	return text[semicolon+1:]
+	if semicolon < 0 {
+		return text
+	}
+	return text[semicolon+len(";"):]
 }
 
 // Numbered replaces the question marks in a statement with $1, $2 and so on.

@@ -18,8 +18,7 @@ func InTx(ctx context.Context, d Dialect, conn *sql.Conn, do func() error) error
 	}
 
 	// On Vitess, Begin sets the isolation level for the whole session.
-	const hasSetLevel = true
-	Conn{Conn: conn, dialect: d}.Restore(ctx, hasSetLevel)
+	Conn{Conn: conn, dialect: d}.restoreSettingsAndLevel(ctx)
 
 	return err
 }

@@ -117,15 +117,26 @@ func (c Conn) IsVitess() bool {
 //
 // End any transaction first, because turning autocommit back on would commit it.
 func (c Conn) Restore(ctx context.Context, hasSetLevel bool) {
-	vitess, ok := c.dialect.(Vitess)
-	if !ok {
-		return
-	}
-
-	reset := vitess.Reset
 	if hasSetLevel {
-		reset += statementSeparator + vitess.ResetLevel
+		c.restoreSettingsAndLevel(ctx)
+	} else {
+		c.restoreSettings(ctx)
 	}
+}
+
+func (c Conn) restoreSettingsAndLevel(ctx context.Context) {
+	if vitess, ok := c.dialect.(Vitess); ok {
+		c.resetOrDiscard(ctx, vitess.Reset+statementSeparator+vitess.ResetLevel)
+	}
+}
+
+func (c Conn) restoreSettings(ctx context.Context) {
+	if vitess, ok := c.dialect.(Vitess); ok {
+		c.resetOrDiscard(ctx, vitess.Reset)
+	}
+}
+
+func (c Conn) resetOrDiscard(ctx context.Context, reset string) {
 	if _, err := c.ExecContext(ctx, reset); err != nil {
 		drivers.Discard(c.Conn)
 	}
@@ -138,8 +149,7 @@ func (c Conn) Unlimited(ctx context.Context, do func() error) error {
 		return do()
 	}
 
-	const hasSetLevel = false
-	defer c.Restore(ctx, hasSetLevel)
+	defer c.restoreSettings(ctx)
 
 	if _, err := c.ExecContext(ctx, StreamResults); err != nil {
 		return err

@@ -38,12 +38,24 @@ func (t *Table) ClaimBatch(
 		}
 	}
 
-	tx, err := claimAll(ctx, store, batch, insertOthers)
+	// The first claim is an ordinary one, so that a batch gets its connection, isolation level and
+	// checks in the same way as a single event.
+	tx, _, err := store.Claim(ctx, batch[0])
 	if err != nil {
 		return nil, nil, err
 	}
-	if tx != nil {
-		return tx, nil, nil
+
+	isFirstNew := tx != nil
+	if isFirstNew {
+		allNew, err := insertOthers(tx, batch[1:])
+		if err != nil {
+			rollBack(ctx, tx)
+			return nil, nil, err
+		}
+		if allNew {
+			return tx, nil, nil
+		}
+		rollBack(ctx, tx)
 	}
 
 	records, err := t.readDuplicates(ctx, batch)
@@ -87,30 +99,11 @@ func (t *Table) precheckDuplicates(ctx context.Context, batch []idempotency.Clai
 	return records
 }
 
-// claimAll inserts all of a batch's claims in one transaction. If any event is a duplicate, it
-// rolls back and returns a nil transaction without an error.
-func claimAll(
-	ctx context.Context,
-	store idempotency.Store,
-	batch []idempotency.Claim,
-	insertOthers OthersInserter,
-) (idempotency.Tx, error) {
-	// The first claim is an ordinary one, so that a batch gets its connection, isolation level and
-	// checks in the same way as a single event.
-	tx, _, err := store.Claim(ctx, batch[0])
-	if tx == nil {
-		// Either the claim failed, or the event is a duplicate and err is nil.
-		return nil, err
-	}
+// rollBack rolls back tx, even if ctx is canceled.
+func rollBack(ctx context.Context, tx idempotency.Tx) {
+	ctx, cancel := wait.Detached(ctx)
+	defer cancel()
 
-	allNew, err := insertOthers(tx, batch[1:])
-	if err != nil || !allNew {
-		rollbackCtx, cancel := wait.Detached(ctx)
-		defer cancel()
-
-		// If the rollback fails, the store closes the connection, which also ends the transaction.
-		_ = tx.Rollback(rollbackCtx)
-		return nil, err
-	}
-	return tx, nil
+	// If the rollback fails, the store closes the connection, which also ends the transaction.
+	_ = tx.Rollback(ctx)
 }

@@ -8,23 +8,30 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
+// duplicates describes the events in a batch that are already claimed.
+type duplicates struct {
+	records []*idempotency.Record
+
+	// hasStandbys is set if the server has synchronous standbys, which may not have the claims yet.
+	hasStandbys bool
+}
+
 // readDuplicates returns the records of the events in a batch that are already claimed, once it's
 // safe to ack them.
 func (t *Table) readDuplicates(ctx context.Context, batch []idempotency.Claim) ([]*idempotency.Record, error) {
-	var records []*idempotency.Record
+	var found duplicates
 	err := t.tables.WithConn(ctx, t.tables.Writers, func(conn *sql.Conn) error {
 		// A replica may still have a claim that an operator has deleted. A read-write transaction
 		// rules that out, because proxies send it to the primary and replicas reject it.
-		var hasStandbys bool
 		err := tables.InTx(ctx, t.tables.Dialect, conn, func() error {
 			var err error
-			records, hasStandbys, err = t.queryBatchRecords(ctx, t.tables.On(conn), batch)
+			found, err = t.queryDuplicates(ctx, t.tables.On(conn), batch)
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		if !hasStandbys {
+		if !found.hasStandbys {
 			return nil
 		}
 
@@ -37,16 +44,16 @@ func (t *Table) readDuplicates(ctx context.Context, batch []idempotency.Claim) (
 	if err != nil {
 		return nil, err
 	}
-	return records, nil
+	return found.records, nil
 }
 
-// queryBatchRecords reads the existing records for a batch, whose claims all have the same
-// subscriber ID. It also reports whether the server has synchronous standbys.
-func (t *Table) queryBatchRecords(
+// queryDuplicates reads the existing records for a batch, whose claims all have the same
+// subscriber ID.
+func (t *Table) queryDuplicates(
 	ctx context.Context,
 	conn tables.Conn,
 	batch []idempotency.Claim,
-) (records []*idempotency.Record, hasStandbys bool, err error) {
+) (duplicates, error) {
 	keys := make(tables.KeyList, len(batch))
 	for i, claim := range batch {
 		keys[i] = [2]string{claim.SubscriberID, claim.EventID}
@@ -54,11 +61,14 @@ func (t *Table) queryBatchRecords(
 
 	rows, err := conn.QueryContext(ctx, t.records, keys)
 	if err != nil {
-		return nil, false, err
+		return duplicates{}, err
 	}
 	defer func() { _ = rows.Close() }()
 
-	var keysWithMessages []idempotency.Key
+	var (
+		found            duplicates
+		keysWithMessages []idempotency.Key
+	)
 	for rows.Next() {
 		record := &idempotency.Record{}
 		record.SubscriberID = batch[0].SubscriberID
@@ -70,20 +80,20 @@ func (t *Table) queryBatchRecords(
 			&record.Topic,
 			tables.Bytes{To: &record.Fingerprint},
 			&hasMessages,
-			&hasStandbys,
+			&found.hasStandbys,
 		)
 		if err != nil {
-			return nil, false, err
+			return duplicates{}, err
 		}
 
 		if hasMessages {
 			keysWithMessages = append(keysWithMessages, record.Key)
 		} else {
-			records = append(records, record)
+			found.records = append(found.records, record)
 		}
 	}
 	if err := rows.Err(); err != nil {
-		return nil, false, err
+		return duplicates{}, err
 	}
 
 	// Batch handlers don't return messages, so these can only come from an earlier version of the
@@ -91,13 +101,13 @@ func (t *Table) queryBatchRecords(
 	for _, key := range keysWithMessages {
 		record, err := t.queryRecordWithMessages(ctx, conn, key)
 		if err != nil {
-			return nil, false, err
+			return duplicates{}, err
 		}
 		if record != nil {
-			records = append(records, record)
+			found.records = append(found.records, record)
 		}
 	}
-	return records, hasStandbys, nil
+	return found, nil
 }
 
 // queryRecordWithMessages reads one event's full record in the current transaction. It returns nil

@@ -39,7 +39,7 @@ type Table struct {
 func New(t *tables.Tables) (*Table, error) {
 	d := dialectOf(t.Dialect)
 
-	statements, err := tables.Build(t, d.marks(), func(fill tables.Filler) Statements {
+	statements, err := tables.Build(t, d.placeholders(), func(fill tables.Filler) Statements {
 		s := d.statements(fill)
 		if t.Sharding != nil {
 			s.Produce = fill(shardedProduce, "onShard")
@@ -104,8 +104,7 @@ func Explain(record *idempotency.Record, err error) error {
 // Claimed describes a claim that has just been inserted.
 type Claimed struct {
 	// Mark is At in a text format that the database can parse whatever the session's settings.
-	// Later statements use it to recognize the transaction that inserted the claim. It's unrelated
-	// to the placeholders in [tables.Placeholders].
+	// Later statements use it to recognize the transaction that inserted the claim.
 	Mark string
 
 	// At is the time of the claim, by the database's clock.
@@ -119,20 +118,24 @@ type Claimed struct {
 	proofArgs  []any
 }
 
-// Columns returns the scan destinations for the row that [Statements.Claim] returns. The first is c
-// itself, because one column sets both Mark and At.
+// Columns returns the scan destinations for the row that [Statements.Claim] returns.
 func (c *Claimed) Columns() []any {
-	return []any{c, &c.IsNewSession}
+	return []any{claimTimeScanner{to: c}, &c.IsNewSession}
 }
 
-// Scan implements [sql.Scanner] for the time of the claim.
-func (c *Claimed) Scan(value any) error {
+// claimTimeScanner scans the time of a claim into both [Claimed.Mark] and [Claimed.At].
+type claimTimeScanner struct {
+	to *Claimed
+}
+
+// Scan implements [sql.Scanner].
+func (s claimTimeScanner) Scan(value any) error {
 	var text sql.NullString
 	if err := text.Scan(value); err != nil {
 		return err
 	}
 
 	// PostgreSQL returns the time as a JSON string.
-	c.Mark = strings.Trim(text.String, `"`)
-	return tables.Timestamp{To: &c.At}.Scan(c.Mark)
+	s.to.Mark = strings.Trim(text.String, `"`)
+	return tables.Timestamp{To: &s.to.At}.Scan(s.to.Mark)
 }

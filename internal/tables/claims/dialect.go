@@ -12,8 +12,8 @@ import (
 // dialect covers the parts of an event's transaction that differ between databases. [Table] embeds
 // it, so the stores call its exported methods directly.
 type dialect interface {
-	// marks returns the SQL for the placeholders in the dialect's statements.
-	marks() tables.Placeholders
+	// placeholders returns the SQL for the placeholders in the dialect's statements.
+	placeholders() tables.Placeholders
 
 	// statements returns the dialect's SQL.
 	statements(fill tables.Filler) Statements

@@ -34,9 +34,11 @@ type hotRowDetector struct {
 	// claims counts the claims made while enough events were in flight for contention.
 	claims int
 
-	// contendedSamples counts consecutive samples that found contention. Once the warning has been
-	// logged, it stays at samplesBeforeWarning.
+	// contendedSamples counts consecutive samples that found contention.
 	contendedSamples int
+
+	// hasWarned is set once the warning has been logged, which ends the sampling.
+	hasWarned bool
 
 	// cooldownStart is when a sample last failed or found no contention.
 	cooldownStart time.Time
@@ -76,6 +78,8 @@ func (t *Table) WarnOfHotRows(ctx context.Context, inFlight int, queryRow func(q
 
 	detector.contendedSamples++
 	if detector.contendedSamples == samplesBeforeWarning {
+		detector.hasWarned = true
+
 		const warning = "idempotency: most events wait for the same rows, which slows down all events; " +
 			"write them in batches, see docs/guides/batches.md, or give this handler at most 4 events at once"
 		t.tables.Log(ctx).WarnContext(ctx, warning, "statement", sample.statement, "waiting", sample.waiting)
@@ -85,8 +89,7 @@ func (t *Table) WarnOfHotRows(ctx context.Context, inFlight int, queryRow func(q
 // isSampleDueLocked reports whether the current claim should take a sample. The caller must hold
 // d.mu.
 func (d *hotRowDetector) isSampleDueLocked() bool {
-	hasWarned := d.contendedSamples == samplesBeforeWarning
-	if hasWarned {
+	if d.hasWarned {
 		return false
 	}
 	return d.claims%claimsPerSample == 0 && time.Since(d.cooldownStart) >= sampleCooldown

@@ -21,10 +21,10 @@ type mySQL struct {
 	tables.MySQL
 }
 
-func (mySQL) marks() tables.Placeholders {
+func (mySQL) placeholders() tables.Placeholders {
 	return tables.Placeholders{
 		// PrepareSession lowers wait_timeout to this value.
-		"isNewSession": "@@wait_timeout > 1800",
+		"sessionNeedsSetup": "@@wait_timeout > 1800",
 
 		// The options override completion_type, with which a handler can make a plain ROLLBACK
 		// begin another transaction.
@@ -43,8 +43,8 @@ func (mySQL) statements(fill tables.Filler) Statements {
 			savepoint idempotency_claim;
 			insert into {schema}idempotency_claim ({shardColumn}subscriber_id, event_id, topic, fingerprint, claimed_at)
 			values ({shardValue}$1, $2, $3, $4, cast(19700101 as datetime(6)) + interval last_insert_id(
-				2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + ({isNewSession})
-			) div 2 microsecond)`, "shardColumn", "shardValue", "isNewSession"),
+				2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + ({sessionNeedsSetup})
+			) div 2 microsecond)`, "shardColumn", "shardValue", "sessionNeedsSetup"),
 
 		// By default, the server takes eight hours to end the transaction of a host that has
 		// disappeared. Half an hour matches the time after which RabbitMQ takes back an unacked
@@ -101,19 +101,39 @@ func (d mySQL) beginWithClaim(
 	if level != sql.LevelDefault {
 		query = d.HideSet("set transaction" + isolationClause(level) + ";\n" + query)
 	}
-	return execMySQLClaim(ctx, conn, query, args)
-}
 
-// execMySQLClaim runs a query that ends with [Statements.Claim].
-func execMySQLClaim(ctx context.Context, conn tables.Conn, query string, args []any) (Claimed, error) {
-	result, err := conn.ExecContext(ctx, query, args...)
+	result, err := execMySQLClaim(ctx, conn, query, args)
 	if err != nil {
 		return Claimed{}, err
 	}
 
+	claimed := result.claimed()
+	claimed.IsNewSession = result.sessionNeedsSetup
+	return claimed, nil
+}
+
+// mySQLClaimResult is what [Statements.Claim] reports on MySQL and Vitess.
+type mySQLClaimResult struct {
+	claimedAt time.Time
+
+	// sessionNeedsSetup is the value of the dialect's {sessionNeedsSetup} condition.
+	sessionNeedsSetup bool
+}
+
+func (r mySQLClaimResult) claimed() Claimed {
+	return Claimed{Mark: r.claimedAt.Format(mySQLTimeLayout), At: r.claimedAt}
+}
+
+// execMySQLClaim runs a query that ends with [Statements.Claim].
+func execMySQLClaim(ctx context.Context, conn tables.Conn, query string, args []any) (mySQLClaimResult, error) {
+	result, err := conn.ExecContext(ctx, query, args...)
+	if err != nil {
+		return mySQLClaimResult{}, err
+	}
+
 	id, err := result.LastInsertId()
 	if err != nil {
-		return Claimed{}, err
+		return mySQLClaimResult{}, err
 	}
 	return decodeInsertID(id), nil
 }
@@ -122,14 +142,11 @@ func execMySQLClaim(ctx context.Context, conn tables.Conn, query string, args []
 //
 // MySQL has no RETURNING, but its response to every INSERT includes an ID that the statement can
 // set. Using that takes a third less time than following up with a SELECT. The ID is twice the
-// claim's Unix time in microseconds, plus one if the session is new.
-func decodeInsertID(id int64) Claimed {
-	claimedAt := time.UnixMicro(id / 2).UTC()
-
-	return Claimed{
-		Mark:         claimedAt.Format(mySQLTimeLayout),
-		At:           claimedAt,
-		IsNewSession: id%2 == 1,
+// claim's Unix time in microseconds, plus one if the session needs setup.
+func decodeInsertID(id int64) mySQLClaimResult {
+	return mySQLClaimResult{
+		claimedAt:         time.UnixMicro(id / 2).UTC(),
+		sessionNeedsSetup: id%2 == 1,
 	}
 }
 

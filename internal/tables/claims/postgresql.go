@@ -18,7 +18,7 @@ import (
 // themselves.
 type postgreSQL struct{}
 
-func (postgreSQL) marks() tables.Placeholders {
+func (postgreSQL) placeholders() tables.Placeholders {
 	return nil
 }
 

@@ -2,7 +2,6 @@ package claims
 
 import (
 	"context"
-	"database/sql"
 	"slices"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -48,20 +47,8 @@ func (t *Table) DeleteProduced(ctx context.Context, keys []idempotency.Key) erro
 	// Servers lock rows in the order of the list, so two instances that used different orders could
 	// deadlock.
 	list := sortedKeyList(keys)
-	deleteMessages := func(conn tables.Conn) error {
-		_, err := conn.ExecContext(ctx, t.deleteProduced, list)
-		return err
-	}
 
-	var err error
-	if shards := t.tables.AllShards(); shards != nil {
-		// Without a transaction, each shard commits independently of any that are down.
-		err = shards.WithConn(ctx, nil, func(conn *sql.Conn) error {
-			return deleteMessages(shards.On(conn))
-		})
-	} else {
-		err = t.tables.Write(ctx, deleteMessages)
-	}
+	err := t.tables.WriteAllShards(ctx, t.deleteProduced, list)
 	return tables.WrapError("delete returned messages", err)
 }
 

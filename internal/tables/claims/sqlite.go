@@ -19,7 +19,7 @@ type sqlite struct {
 	tables.SQLite
 }
 
-func (sqlite) marks() tables.Placeholders {
+func (sqlite) placeholders() tables.Placeholders {
 	return nil
 }
 
@@ -75,9 +75,11 @@ func (sqlite) insertClaims(
 		args := append(Args(claim), mark)
 
 		rows, err := tables.Affected(conn.ExecContext(ctx, query, args...))
-		if rows == 0 {
-			// Either the insert failed, or the event is a duplicate and err is nil.
+		if err != nil {
 			return inserted, err
+		}
+		if rows == 0 {
+			break
 		}
 		inserted++
 	}

@@ -12,20 +12,18 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// DryRun is a dry run of an event's statements, so that a broken setup is found at startup. It
-// runs them with EXPLAIN, which makes the database check columns, keys and privileges without
-// changing anything. If readOnly is set, it skips the statements that write. Errors wrap
-// [idempotency.ErrSetup].
-func (t *Table) DryRun(ctx context.Context, conn tables.Conn, readOnly bool) error {
+// DryRunReads checks the statement that reads an event's record, so that a broken setup is found at
+// startup. It uses EXPLAIN, which makes the database check columns, keys and privileges without
+// changing anything. Errors wrap [idempotency.ErrSetup].
+func (t *Table) DryRunReads(ctx context.Context, conn tables.Conn) error {
+	var key idempotency.Key
+	return dryRun(ctx, conn, t.Record, key.SubscriberID, key.EventID)
+}
+
+// DryRunWrites is like [Table.DryRunReads] for the statements that write claims and messages.
+func (t *Table) DryRunWrites(ctx context.Context, conn tables.Conn) error {
 	// Nothing is executed, so an empty claim is enough to supply the arguments.
 	var claim idempotency.Claim
-
-	if err := dryRun(ctx, conn, t.Record, claim.SubscriberID, claim.EventID); err != nil {
-		return err
-	}
-	if readOnly {
-		return nil
-	}
 
 	if err := dryRun(ctx, conn, t.Claim, Args(claim)...); err != nil {
 		return err

@@ -30,12 +30,12 @@ type vitess struct {
 	server tables.Vitess
 }
 
-func (d vitess) marks() tables.Placeholders {
+func (d vitess) placeholders() tables.Placeholders {
 	return tables.Placeholders{
 		// Tablets end abandoned transactions themselves, so sessions never need PrepareSession. The
-		// flag instead tells beginWithClaim that the session isn't at the pool's isolation level.
-		"isNewSession": "@@transaction_isolation <> '" + d.server.Level + "'",
-		"rollback":     "rollback;\n" + tables.StreamResults,
+		// only setup that one may need is a reset to the pool's isolation level.
+		"sessionNeedsSetup": "@@transaction_isolation <> '" + d.server.Level + "'",
+		"rollback":          "rollback;\n" + tables.StreamResults,
 	}
 }
 
@@ -57,25 +57,22 @@ func (d vitess) beginWithClaim(
 		query = "set session transaction" + isolationClause(level) + ";\n" + query
 	}
 
-	claimed, err := execMySQLClaim(ctx, conn, query, args)
+	result, err := execMySQLClaim(ctx, conn, query, args)
 	if err != nil {
 		return Claimed{}, err
 	}
 
 	// On vtgate, the isolation level of any earlier BeginTx on the pool stays in the session. If
 	// this transaction inherited one, reset the session and start over.
-	hasInheritedLevel := claimed.IsNewSession && level == sql.LevelDefault
+	hasInheritedLevel := result.sessionNeedsSetup && level == sql.LevelDefault
 	if hasInheritedLevel {
 		reset := "rollback;\n" + d.server.Reset + ";\n" + d.server.ResetLevel + ";\n"
-		claimed, err = execMySQLClaim(ctx, conn, reset+query, args)
+		result, err = execMySQLClaim(ctx, conn, reset+query, args)
 		if err != nil {
 			return Claimed{}, err
 		}
 	}
-
-	// Clear the flag so that the store doesn't run PrepareSession.
-	claimed.IsNewSession = false
-	return claimed, nil
+	return result.claimed(), nil
 }
 
 // Check implements [dialect]. If the handler has read from a second shard without writing to it,

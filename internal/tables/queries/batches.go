@@ -2,6 +2,7 @@ package queries
 
 import (
 	"context"
+	"database/sql"
 	"strings"
 	"time"
 
@@ -27,32 +28,48 @@ func (q *Queries) inBatches(
 	var total int64
 	for {
 		var (
-			to    *string // nil if no claims are left
+			to    string
+			found bool
 			count int64
 		)
 		err := q.tables.Write(ctx, func(conn tables.Conn) error {
-			err := conn.Scan(ctx, q.oldest, []any{subscriberID, olderThan.Seconds(), from}, &to)
+			var err error
+			to, found, err = q.nextBatchEnd(ctx, conn, subscriberID, from, olderThan)
 			if err != nil {
 				return err
 			}
-			if to == nil {
+			if !found {
 				return nil
 			}
 
-			// PostgreSQL returns the time as a JSON string.
-			*to = strings.Trim(*to, `"`)
-
-			count, err = do(conn, from, *to)
+			count, err = do(conn, from, to)
 			return err
 		})
 		if err != nil {
 			return total, err
 		}
-		if to == nil {
+		if !found {
 			return total, nil
 		}
 
 		total += count
-		from = *to
+		from = to
 	}
+}
+
+// nextBatchEnd returns the time of the last claim in the batch that starts after from, if any
+// claims are left.
+func (q *Queries) nextBatchEnd(
+	ctx context.Context,
+	conn tables.Conn,
+	subscriberID, from string,
+	olderThan time.Duration,
+) (end string, found bool, err error) {
+	var last sql.NullString
+	if err := conn.Scan(ctx, q.oldest, []any{subscriberID, olderThan.Seconds(), from}, &last); err != nil {
+		return "", false, err
+	}
+
+	// PostgreSQL returns the time as a JSON string.
+	return strings.Trim(last.String, `"`), last.Valid, nil
 }

@@ -10,8 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// sampleSize is the number of claims at which [Statements.parts] stops counting. It must match the
-// limits and offsets in each dialect's SQL.
+// sampleSize is the number of claims at which [Statements.parts] stops counting.
 const sampleSize = 60
 
 // estimateCounts divides a period into equal parts and estimates the number of claims in each. On

@@ -33,11 +33,11 @@ func mySQLStatements(fill tables.Filler) Statements {
 				from {schema}idempotency_produced_message p group by p.subscriber_id
 			)
 			select s.id,
-				if((select 1 from {schema}idempotency_claim c where c.subscriber_id = s.id limit 1 offset 9999) is null,
-					(select count(*) from {schema}idempotency_claim c where c.subscriber_id = s.id), 10000),
+				if((select 1 from {schema}idempotency_claim c where c.subscriber_id = s.id limit 1 offset {maxCountedOffset}) is null,
+					(select count(*) from {schema}idempotency_claim c where c.subscriber_id = s.id), {maxCounted}),
 				concat(s.oldest), concat(s.newest), coalesce(u.events, 0), concat(u.oldest)
 			from subscriber s left join unpublished u on u.subscriber_id = s.id order by s.id`),
-		statsLimit: 10_000,
+		statsLimit: maxCountedClaims,
 
 		oldest: fill(`select concat(max(claimed_at)) from (
 				select claimed_at from {schema}idempotency_claim
@@ -57,9 +57,9 @@ func mySQLStatements(fill tables.Filler) Statements {
 
 		// This samples the single part from $2 to $3. mySQLPartsQuery repeats it for each part.
 		parts: fill(`select $2 as first,
-			(select count(*) from (select 1 ` + inPart + ` limit 60) few) as claims,
-			(select claimed_at ` + inPart + ` order by claimed_at limit 1 offset 29) as early,
-			(select claimed_at ` + inPart + ` order by claimed_at desc limit 1 offset 29) as late`),
+			(select count(*) from (select 1 ` + inPart + ` limit {sampleSize}) few) as claims,
+			(select claimed_at ` + inPart + ` order by claimed_at limit 1 offset {halfSampleOffset}) as early,
+			(select claimed_at ` + inPart + ` order by claimed_at desc limit 1 offset {halfSampleOffset}) as late`),
 
 		lastProcessed: fill(`select concat(claimed_at) from {schema}idempotency_claim force index (idempotency_claim_age)
 			where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),

@@ -76,13 +76,13 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 		parts: fill(`with part as materialized (
 				select part.first, part.last,
 					(select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
-						order by c.claimed_at limit 1 offset 29) as early,
+						order by c.claimed_at limit 1 offset {halfSampleOffset}) as early,
 					(select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
-						order by c.claimed_at desc limit 1 offset 29) as late
+						order by c.claimed_at desc limit 1 offset {halfSampleOffset}) as late
 				from (select (bounds ->> 0)::timestamptz as first, (bounds ->> 1)::timestamptz as last from json_array_elements($2::text::json) bounds) part
 			)
-			select case when early < late then 60 else (select count(*) from (
-				select 1 from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit 60
+			select case when early < late then {sampleSize} else (select count(*) from (
+				select 1 from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit {sampleSize}
 			) few) end, to_json(early), to_json(late)
 			from part order by first`),
 

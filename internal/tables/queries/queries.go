@@ -62,7 +62,7 @@ func New(
 		build = vitessStatements
 	}
 
-	statements, err := tables.Build(t, nil, build)
+	statements, err := tables.Build(t, limitPlaceholders(), build)
 	if err != nil {
 		return nil, err
 	}

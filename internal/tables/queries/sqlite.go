@@ -3,7 +3,7 @@ package queries
 import "github.com/watermill-idempotency/idempotency/internal/tables"
 
 // sqliteStatements returns the SQL for SQLite, where the tables are always in the main schema.
-func sqliteStatements(tables.Filler) Statements {
+func sqliteStatements(fill tables.Filler) Statements {
 	const (
 		inBatch     = `from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3`
 		hasMessages = `exists (select 1 from main.idempotency_produced_message p
@@ -23,7 +23,7 @@ func sqliteStatements(tables.Filler) Statements {
 			) event where claimed_at <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by claimed_at limit $3`,
 
 		// The recursive CTE skips through the index from one subscriber to the next.
-		stats: `with recursive subscriber (id) as (
+		stats: fill(`with recursive subscriber (id) as (
 				select min(subscriber_id) from main.idempotency_claim
 				union all
 				select (select min(c.subscriber_id) from main.idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
@@ -33,12 +33,12 @@ func sqliteStatements(tables.Filler) Statements {
 				from main.idempotency_produced_message p group by p.subscriber_id
 			)
 			select s.id,
-				(select count(*) from (select 1 from main.idempotency_claim c where c.subscriber_id = s.id limit 10000) few),
+				(select count(*) from (select 1 from main.idempotency_claim c where c.subscriber_id = s.id limit {maxCounted}) few),
 				(select min(c.claimed_at) from main.idempotency_claim c where c.subscriber_id = s.id),
 				(select max(c.claimed_at) from main.idempotency_claim c where c.subscriber_id = s.id),
 				coalesce(u.events, 0), u.oldest
-			from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id`,
-		statsLimit: 10_000,
+			from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id`),
+		statsLimit: maxCountedClaims,
 
 		oldest: `select max(claimed_at) from (
 				select claimed_at from main.idempotency_claim
@@ -62,18 +62,18 @@ func sqliteStatements(tables.Filler) Statements {
 		// Each part is counted only up to 60 (sampleSize). If its 30th claim from the start is
 		// older than its 30th from the end, it has at least that many, so the query skips the
 		// count.
-		parts: `with part as materialized (
+		parts: fill(`with part as materialized (
 				select part.first, part.last,
 					(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
-						order by c.claimed_at limit 1 offset 29) as early,
+						order by c.claimed_at limit 1 offset {halfSampleOffset}) as early,
 					(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
-						order by c.claimed_at desc limit 1 offset 29) as late
+						order by c.claimed_at desc limit 1 offset {halfSampleOffset}) as late
 				from (select json_extract(value, '$[0]') as first, json_extract(value, '$[1]') as last from json_each($2)) part
 			)
-			select case when early < late then 60 else (select count(*) from (
-				select 1 from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit 60
+			select case when early < late then {sampleSize} else (select count(*) from (
+				select 1 from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit {sampleSize}
 			) few) end, early, late
-			from part order by first`,
+			from part order by first`),
 
 		name: `select file from pragma_database_list where name = 'main'`,
 

@@ -1,6 +1,14 @@
 package queries
 
-import "github.com/watermill-idempotency/idempotency/internal/core/event"
+import (
+	"strconv"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// maxCountedClaims is the [Statements.statsLimit] of MySQL and SQLite.
+const maxCountedClaims = 10_000
 
 // discardedTopics is a LIKE pattern for the topics of claims that were written when an operator
 // discarded or skipped an event.
@@ -30,8 +38,8 @@ type Statements struct {
 	// stats returns a row of [idempotency.SubscriberStats] for each subscriber.
 	stats string
 
-	// statsLimit is the number at which stats stops counting a subscriber's claims, and must match
-	// the limit in that query. It's 0 if stats estimates large numbers itself.
+	// statsLimit is the number at which stats stops counting a subscriber's claims. It's 0 if stats
+	// estimates large numbers itself.
 	statsLimit int64
 
 	// oldest finds the end of the next batch for [Queries.inBatches]. It takes the subscriber ID, a
@@ -63,4 +71,15 @@ type Statements struct {
 
 	// name returns the database's name. It's empty on MySQL, where the schema is the database.
 	name string
+}
+
+// limitPlaceholders returns the limits that the statements share with the code that interprets
+// their results. The offset of the nth row is n-1.
+func limitPlaceholders() tables.Placeholders {
+	return tables.Placeholders{
+		"sampleSize":       strconv.Itoa(sampleSize),
+		"halfSampleOffset": strconv.Itoa(sampleSize/2 - 1),
+		"maxCounted":       strconv.Itoa(maxCountedClaims),
+		"maxCountedOffset": strconv.Itoa(maxCountedClaims - 1),
+	}
 }

@@ -93,14 +93,14 @@ func (q *Queries) estimateIfCapped(ctx context.Context, stats *idempotency.Subsc
 }
 
 // SumStats merges the statistics of several shards into one entry per subscriber, ordered by
-// subscriber ID. It sorts all in place.
+// subscriber ID.
 func SumStats(all []idempotency.SubscriberStats) []idempotency.SubscriberStats {
-	slices.SortStableFunc(all, func(a, b idempotency.SubscriberStats) int {
+	sorted := slices.SortedStableFunc(slices.Values(all), func(a, b idempotency.SubscriberStats) int {
 		return cmp.Compare(a.SubscriberID, b.SubscriberID)
 	})
 
 	var sums []idempotency.SubscriberStats
-	for _, next := range all {
+	for _, next := range sorted {
 		isNewSubscriber := len(sums) == 0 || sums[len(sums)-1].SubscriberID != next.SubscriberID
 		if isNewSubscriber {
 			sums = append(sums, next)

@@ -10,9 +10,13 @@ import (
 // also succeeds if the claim already exists.
 func Commit(ctx context.Context, store idempotency.Store, claim idempotency.Claim) error {
 	tx, _, err := store.Claim(ctx, claim)
-	if tx == nil {
-		// Either the claim failed, or it already exists and err is nil.
+	if err != nil {
 		return err
+	}
+
+	alreadyExists := tx == nil
+	if alreadyExists {
+		return nil
 	}
 	return tx.Commit(ctx, nil)
 }

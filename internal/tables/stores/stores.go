@@ -155,8 +155,13 @@ func (p Parts) checkDatabase(ctx context.Context, db *sql.DB, config tables.Conf
 	defer func() { _ = sqlConn.Close() }()
 
 	conn := p.Tables.On(sqlConn)
-	if err := p.Claims.DryRun(ctx, conn, config.ForOperators); err != nil {
+	if err := p.Claims.DryRunReads(ctx, conn); err != nil {
 		return err
+	}
+	if !config.ForOperators {
+		if err := p.Claims.DryRunWrites(ctx, conn); err != nil {
+			return err
+		}
 	}
 
 	// The version check only recognizes PostgreSQL, MySQL and MariaDB.
