@@ -9,30 +9,31 @@ import (
 )
 
 // InTx runs do in one of the store's own transactions, as opposed to a handler's. It commits if do
-// succeeds, and rolls back after any error.
+// succeeds, and rolls back after an error or a panic.
 func InTx(ctx context.Context, d Dialect, conn *sql.Conn, do func() error) error {
-	err := runAndCommit(ctx, d, conn, do)
-	if err != nil {
-		// A failed rollback discards the connection, which also ends the transaction.
-		_ = Rollback(ctx, d, conn)
-	}
+	isCommitted := false
+	defer func() {
+		if !isCommitted {
+			// A failed rollback discards the connection, which also ends the transaction.
+			_ = Rollback(ctx, d, conn)
+		}
 
-	// On Vitess, Begin sets the isolation level for the whole session.
-	Conn{Conn: conn, dialect: d}.restoreSettingsAndLevel(ctx)
+		// On Vitess, Begin sets the isolation level for the whole session.
+		Conn{Conn: conn, dialect: d}.restoreSettingsAndLevel(ctx)
+	}()
 
-	return err
-}
-
-func runAndCommit(ctx context.Context, d Dialect, conn *sql.Conn, do func() error) error {
 	if err := d.Begin(ctx, conn); err != nil {
 		return err
 	}
 	if err := do(); err != nil {
 		return err
 	}
+	if _, err := conn.ExecContext(ctx, "commit"); err != nil {
+		return err
+	}
 
-	_, err := conn.ExecContext(ctx, "commit")
-	return err
+	isCommitted = true
+	return nil
 }
 
 // Rollback rolls back the transaction on conn, if there is one, even if ctx is already canceled. If
