@@ -4,9 +4,13 @@ import (
 	"context"
 	"database/sql"
 	"strings"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 )
+
+// rollbackTimeout limits a rollback that starts after its context was canceled.
+const rollbackTimeout = 10 * time.Second
 
 // InTx runs do in one of the store's own transactions, as opposed to a handler's. It commits if do
 // succeeds, and rolls back after an error or a panic.
@@ -39,10 +43,15 @@ func InTx(ctx context.Context, d Dialect, conn *sql.Conn, do func() error) error
 // Rollback rolls back the transaction on conn, if there is one, even if ctx is already canceled. If
 // the rollback fails, the connection is discarded.
 func Rollback(ctx context.Context, d Dialect, conn *sql.Conn) error {
-	// Ignore a cancellation that has already happened. A later one must still interrupt the
-	// rollback, because a server may never respond, unlike an embedded database.
-	if ctx.Err() != nil || d.IsEmbedded() {
+	switch {
+	case d.IsEmbedded():
+		// An embedded database always responds, so there's no need to interrupt it.
 		ctx = context.WithoutCancel(ctx)
+	case ctx.Err() != nil:
+		// A server may never respond, and the caller has no way left to interrupt the wait.
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
+		defer cancel()
 	}
 
 	_, err := Conn{Conn: conn, dialect: d}.ExecContext(ctx, d.Rollback())
