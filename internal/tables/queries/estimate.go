@@ -25,6 +25,10 @@ func (q *Queries) estimateCounts(
 	from, to time.Time,
 	partCount int,
 ) ([]int64, error) {
+	if partCount <= 0 {
+		return nil, nil
+	}
+
 	parts := splitPeriod(from, to, partCount)
 	query, args := q.partsQuery(subscriberID, parts)
 

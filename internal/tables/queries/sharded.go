@@ -89,6 +89,10 @@ func (s Sharded) Stats(ctx context.Context) ([]idempotency.SubscriberStats, erro
 
 // Activity implements [idempotency.Operator].
 func (s Sharded) Activity(ctx context.Context, subscriberID string, period time.Duration, parts int) ([]int64, error) {
+	if parts <= 0 {
+		return nil, nil
+	}
+
 	sums := make([]int64, parts)
 	err := s.eachShard(ctx, func(shard *Queries) error {
 		counts, err := shard.Activity(ctx, subscriberID, period, parts)
