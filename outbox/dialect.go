@@ -24,9 +24,9 @@ type dialect interface {
 	// locate returns the server and database that q is connected to.
 	locate(ctx context.Context, q querier) (location, error)
 
-	// checkPrivileges tries out the statements that forwarding needs, because the database checks
-	// some privileges only when a statement uses them. The caller must roll tx back.
-	checkPrivileges(ctx context.Context, tx *sql.Tx) error
+	// dryRun checks at startup that o can store and forward messages, without committing anything.
+	// It also records o's location for the first time.
+	dryRun(ctx context.Context, o *Outbox) error
 
 	// peek reports whether any messages are waiting. It uses a single query and needs no
 	// transaction.
@@ -60,6 +60,16 @@ type sessionDialect interface {
 	begin(ctx context.Context, conn *sql.Conn) error
 	commit(ctx context.Context, conn *sql.Conn) error
 	rollback(ctx context.Context, conn *sql.Conn) error
+}
+
+// connectionManager is implemented by a [dialect] that acquires its own connections, as SQLite does
+// in order to queue for the write lock. Other dialects leave that to the [Outbox].
+type connectionManager interface {
+	// transact runs fn in a transaction. It may call fn more than once.
+	transact(ctx context.Context, fn func(conn *sql.Conn) error) error
+
+	// peekConn returns a connection for [dialect.peek], which the caller must close.
+	peekConn(ctx context.Context) (*sql.Conn, error)
 }
 
 // leaseDialect manages the lease, which lets only one instance forward the table at a time.

@@ -9,37 +9,67 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
-// dryRunShardKey is a shard key that every kind of Vitess vindex accepts.
-const dryRunShardKey = "0"
+const (
+	// dryRunTopic is the topic of the test message, which is never committed.
+	dryRunTopic = "rehearsal"
 
-// dryRun catches setup problems at startup by storing a message and rolling it back. It also
-// records the outbox's location for the first time.
-func (o *Outbox) dryRun(ctx context.Context) error {
-	txOptions := &sql.TxOptions{Isolation: sql.LevelReadCommitted}
-	var highestOffset int64
+	// dryRunShardKey is a shard key that every kind of Vitess vindex accepts.
+	dryRunShardKey = "0"
+)
 
-	switch d := o.dialect.(type) {
-	case *sqlite:
-		// Storing a message would mean waiting for a running handler's write lock.
-		return d.checkWritable(ctx, o.refreshLocation)
+// txCheck looks for a setup problem, using a transaction that will be rolled back.
+type txCheck func(ctx context.Context, tx *sql.Tx) error
 
-	case *vitess:
-		// Vitess would keep the isolation level in the session after the transaction.
-		txOptions = nil
-		ctx = OnShard(ctx, dryRunShardKey)
+func (p postgreSQL) dryRun(ctx context.Context, o *Outbox) error {
+	return o.dryRunOnPostgreSQL(ctx, p.checkPrivileges)
+}
 
-	case postgreSQL, postgreSQLUnleased:
-		// Only on PostgreSQL can a sequence fall behind its table. Read the highest offset before
-		// the transaction begins, since a transaction that reads and then writes can deadlock with
-		// another instance's migration.
-		var err error
-		highestOffset, err = d.lastOffset(ctx, o.db)
-		if err != nil {
+func (p postgreSQLUnleased) dryRun(ctx context.Context, o *Outbox) error {
+	return o.dryRunOnPostgreSQL(ctx, p.checkPrivileges)
+}
+
+func (m mySQL) dryRun(ctx context.Context, o *Outbox) error {
+	return o.storeAndRollBack(ctx, sql.LevelReadCommitted, m.checkPrivileges)
+}
+
+// dryRun only has to store a message, because Vitess has a single privilege for all writes. It sets
+// no isolation level, which Vitess would keep in the session after the transaction.
+func (vitess) dryRun(ctx context.Context, o *Outbox) error {
+	return o.storeAndRollBack(OnShard(ctx, dryRunShardKey), sql.LevelDefault)
+}
+
+// dryRun doesn't store a message, since that would mean waiting for a running handler's write lock.
+func (s *sqlite) dryRun(ctx context.Context, o *Outbox) error {
+	return s.inReadTx(ctx, func(conn *sql.Conn) error {
+		if err := o.refreshLocation(ctx, conn); err != nil {
 			return err
 		}
+		return s.checkWritable(ctx, conn)
+	})
+}
+
+// dryRunOnPostgreSQL checks the table's sequence as well as the role's privileges. Only on
+// PostgreSQL can a sequence fall behind its table.
+func (o *Outbox) dryRunOnPostgreSQL(ctx context.Context, checkPrivileges txCheck) error {
+	// Read the highest offset before the transaction begins, since a transaction that reads and
+	// then writes can deadlock with another instance's migration.
+	highestOffset, err := o.dialect.lastOffset(ctx, o.db)
+	if err != nil {
+		return err
 	}
 
-	tx, err := o.db.BeginTx(ctx, txOptions)
+	return o.storeAndRollBack(ctx, sql.LevelReadCommitted, func(ctx context.Context, tx *sql.Tx) error {
+		if highestOffset > 0 {
+			o.checkSequence(ctx, tx, highestOffset)
+		}
+		return checkPrivileges(ctx, tx)
+	})
+}
+
+// storeAndRollBack records the outbox's location, stores a test message and runs the checks, all in
+// one transaction that it then rolls back.
+func (o *Outbox) storeAndRollBack(ctx context.Context, isolation sql.IsolationLevel, checks ...txCheck) error {
+	tx, err := o.db.BeginTx(ctx, &sql.TxOptions{Isolation: isolation})
 	if err != nil {
 		return err
 	}
@@ -50,14 +80,16 @@ func (o *Outbox) dryRun(ctx context.Context) error {
 	}
 
 	msg := message.NewMessageWithContext(InTx(ctx, tx), "", nil)
-	if err := o.Publish("rehearsal", msg); err != nil {
+	if err := o.Publish(dryRunTopic, msg); err != nil {
 		return err
 	}
-	if highestOffset > 0 {
-		o.checkSequence(ctx, tx, highestOffset)
-	}
 
-	return o.dialect.checkPrivileges(ctx, tx)
+	for _, check := range checks {
+		if err := check(ctx, tx); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkSequence logs an error if the message just stored in tx didn't raise the highest offset,

@@ -31,6 +31,30 @@ type failureLog struct {
 	lastError string
 }
 
+func (l *failureLog) writeFailure(text string, err error) {
+	l.lastError = err.Error()
+
+	name := outboxes.FullName(l.table)
+	fields := watermill.LogFields{"table": l.table, "outbox": name}
+
+	var msgErr messageError
+	if errors.As(err, &msgErr) {
+		text += fmt.Sprintf(", or if it can never take this message, run: idempotency discard-outbox %s %d",
+			name, msgErr.offset)
+		fields["number"] = msgErr.offset
+	}
+
+	l.logger.Error("idempotency: "+text, err, fields)
+}
+
+func (l *failureLog) writeRecovery(after time.Duration) {
+	l.lastError = ""
+	l.logger.Info("idempotency: outbox goes on", watermill.LogFields{
+		"table": l.table,
+		"after": after.Round(time.Second),
+	})
+}
+
 // failureTracker reports the failures of one dependency, the database or the broker, without
 // flooding the log. It logs when failures have lasted for logAfter, when the error changes, and on
 // recovery. It isn't safe for concurrent use.
@@ -81,37 +105,17 @@ func (t *failureTracker) isFailing() bool {
 	return !t.failingSince.IsZero()
 }
 
-func (l *failureLog) writeFailure(text string, err error) {
-	l.lastError = err.Error()
-
-	name := outboxes.FullName(l.table)
-	fields := watermill.LogFields{"table": l.table, "outbox": name}
-
-	var msgErr messageError
-	if errors.As(err, &msgErr) {
-		text += fmt.Sprintf(", or if it can never take this message, run: idempotency discard-outbox %s %d",
-			name, msgErr.offset)
-		fields["number"] = msgErr.offset
-	}
-
-	l.logger.Error("idempotency: "+text, err, fields)
-}
-
-func (l *failureLog) writeRecovery(after time.Duration) {
-	l.lastError = ""
-	l.logger.Info("idempotency: outbox goes on", watermill.LogFields{
-		"table": l.table,
-		"after": after.Round(time.Second),
-	})
-}
-
 // messageError attaches a message's offset to an error, so that the log can tell the operator which
 // message to discard.
 type messageError struct {
 	offset int64
-	error
+	err    error
+}
+
+func (e messageError) Error() string {
+	return e.err.Error()
 }
 
 func (e messageError) Unwrap() error {
-	return e.error
+	return e.err
 }

@@ -34,6 +34,9 @@ const (
 	leaseDuration = 10 * time.Second
 )
 
+// errPublisherHung is logged while a call to the broker's publisher is overdue.
+var errPublisherHung = errors.New("the publisher has not returned")
+
 // Forward forwards stored messages like [Publisher.Start], but blocks until ctx is canceled and
 // then returns nil. Any remaining messages stay in the table. If logger is nil, Forward uses the
 // logger set by [WithLogger].
@@ -42,9 +45,18 @@ const (
 // [NewPublisher], then call [Publisher.Start] and [Publisher.Shutdown]. Note that Shutdown closes
 // the broker's publisher. The table doesn't change, so old and new instances can run side by side.
 func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger watermill.LoggerAdapter) error {
+	if logger == nil {
+		logger = o.forwarderLogger()
+	}
+
 	f := newForwarder(o, to, logger, shutdownGrace)
 	f.forward(outsideHandler(ctx))
 	return nil
+}
+
+// forwarderLogger returns the logger set by [WithLogger], or the default one.
+func (o *Outbox) forwarderLogger() watermill.LoggerAdapter {
+	return watermill.NewSlogLogger(logs.To(o.logger))
 }
 
 // forwarder moves messages from the outbox table to the broker. It holds what the two strategies
@@ -93,19 +105,14 @@ const (
 	tableHasMessages
 )
 
-// newForwarder returns a forwarder that publishes o's messages to broker. If logger is nil, it uses
-// o's logger.
+// newForwarder returns a forwarder that publishes o's messages to broker.
 func newForwarder(
 	o *Outbox, broker message.Publisher, logger watermill.LoggerAdapter, publishGrace time.Duration,
 ) *forwarder {
-	if logger == nil {
-		logger = watermill.NewSlogLogger(logs.To(o.logger))
-	}
-
 	const databaseText = "outbox cannot use its table; repair the database"
 	brokerText := "outbox cannot publish its next message, and all its topics wait until an instance can; " +
 		"repair the broker"
-	if o.hasOrderingKey() {
+	if o.orderingKey != nil {
 		brokerText = "outbox cannot publish a message, and its ordering key waits until an instance can; " +
 			"repair the broker"
 	}
@@ -128,16 +135,11 @@ func (f *forwarder) forward(ctx context.Context) {
 	runningForwarders.add(f)
 	defer runningForwarders.remove(f)
 
-	if f.outbox.hasOrderingKey() {
+	if f.outbox.orderingKey != nil {
 		newKeyedForwarder(f).loop(ctx)
 	} else {
 		newSequentialForwarder(f).loop(ctx)
 	}
-}
-
-// hasOrderingKey reports whether WithKey was given a function. WithKey(nil) has no effect.
-func (o *Outbox) hasOrderingKey() bool {
-	return o.orderingKey != nil && *o.orderingKey != nil
 }
 
 // peek updates tableState with a single query, which is much cheaper than a transaction. If the

@@ -91,6 +91,11 @@ func (idx *index) removeFirst(queue *keyQueue, offset int64) {
 	idx.scanned.remove(offset)
 }
 
+// removeRunningFromReady takes the queues that have been given a run off the ready list.
+func (idx *index) removeRunningFromReady() {
+	idx.ready = slices.DeleteFunc(idx.ready, func(queue *keyQueue) bool { return queue.run != nil })
+}
+
 // requeue makes a queue ready again after a successful run, or drops the queue if it's empty.
 func (idx *index) requeue(queue *keyQueue) {
 	if len(queue.entries) == 0 {

@@ -17,6 +17,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
+// unknownKeyHash stands in for the hash of an ordering key that can't be computed.
+const unknownKeyHash = 0
+
 // keyedForwarder publishes messages with different ordering keys concurrently.
 //
 // Ordering keys aren't stored, so the forwarder scans the table to build an in-memory [index] with
@@ -82,7 +85,8 @@ func (f *keyedForwarder) loop(ctx context.Context) {
 		f.collectRuns()
 
 		if f.shouldYield() {
-			f.releaseLease(graceCtx, f.lastRunStart().Add(maxRunTime))
+			f.waitForRuns(graceCtx, f.lastRunStart().Add(maxRunTime))
+			f.deletePublishedAndRelease(graceCtx)
 			wait.Sleep(ctx, yieldInterval)
 			continue
 		}
@@ -107,8 +111,9 @@ func (f *keyedForwarder) loop(ctx context.Context) {
 	}
 
 	// Leave enough of the grace period to delete what the last runs publish.
-	runGrace := min(f.publishGrace, shutdownGrace-cleanupTime)
-	f.releaseLease(graceCtx, time.Now().Add(runGrace))
+	runGrace := min(f.publishGrace, inFlightGrace)
+	f.waitForRuns(graceCtx, time.Now().Add(runGrace))
+	f.deletePublishedAndRelease(graceCtx)
 }
 
 // pollAndStartRuns polls the table and, if this instance has the lease, starts new runs and indexes
@@ -136,23 +141,24 @@ func (f *keyedForwarder) pollAndStartRuns(ctx, graceCtx context.Context) (time.D
 	return min(time.Until(f.index.scan.startAt), pollInterval), nil
 }
 
-// hashOrderingKey returns the hash of a message's ordering key. It returns zero if the message is
-// corrupt or the user's function panics, so all such messages share one queue.
-func (f *keyedForwarder) hashOrderingKey(stored storedMessage) uint64 {
+// hashOrderingKey returns the hash of a message's ordering key. It returns unknownKeyHash if the
+// message is corrupt or the user's function panics, so all such messages share one queue.
+func (f *keyedForwarder) hashOrderingKey(stored storedMessage) (hash uint64) {
 	topic, msg, err := decodeMessage(stored)
 	if err != nil {
 		// The run that tries to publish the message will report the error.
-		return 0
+		return unknownKeyHash
 	}
 
 	defer func() {
 		if r := recover(); r != nil {
 			f.logKeyPanic(msg, r)
+			hash = unknownKeyHash
 		}
 	}()
 
-	orderingKey := *f.outbox.orderingKey
-	return maphash.String(f.hashSeed, orderingKey(topic, msg))
+	keyOf := *f.outbox.orderingKey
+	return maphash.String(f.hashSeed, keyOf(topic, msg))
 }
 
 func (f *keyedForwarder) logKeyPanic(msg *message.Message, recovered any) {

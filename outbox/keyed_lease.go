@@ -82,11 +82,9 @@ func (f *keyedForwarder) publisherSeemsBroken() bool {
 	return f.hasFailed && !f.hasPublished.Load()
 }
 
-// releaseLease gives the active runs until deadline to finish, then deletes the published messages
-// and releases the lease.
-func (f *keyedForwarder) releaseLease(ctx context.Context, deadline time.Time) {
-	f.waitForRuns(ctx, deadline)
-
+// deletePublishedAndRelease deletes the published messages and releases the lease in one
+// transaction, so that the next holder doesn't publish them again.
+func (f *keyedForwarder) deletePublishedAndRelease(ctx context.Context) {
 	if f.hasLease() || len(f.published) > 0 {
 		// If this fails, the lease expires by itself.
 		_ = f.deletePublishedThen(ctx, func(conn *sql.Conn) error {

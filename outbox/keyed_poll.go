@@ -80,10 +80,11 @@ func (f *keyedForwarder) deletePublishedThen(ctx context.Context, fn func(conn *
 func (f *keyedForwarder) executePlan(ctx context.Context, conn *sql.Conn, plan pollPlan) (pollResult, error) {
 	if plan.needsFirstOffset {
 		first, err := f.outbox.dialect.firstOffset(ctx, conn)
-		f.recordFirstOffset(first) // After an error, this clears the previous offset.
 		if err != nil {
+			f.firstOffset = 0 // A stale offset could make the table look drained.
 			return pollResult{}, err
 		}
+		f.recordFirstOffset(first)
 	}
 
 	hasLease, err := f.updateLease(ctx, conn)
@@ -126,10 +127,7 @@ func (f *keyedForwarder) loadRuns(ctx context.Context, conn *sql.Conn, runs []*r
 	}
 
 	for _, r := range runs {
-		r.messages = make([]storedMessage, len(r.offsets))
-		for i := range r.offsets {
-			r.messages[i] = byID[r.queue.entries[i].rowID]
-		}
+		r.setMessages(byID)
 	}
 	return nil
 }

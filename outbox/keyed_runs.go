@@ -2,7 +2,6 @@ package outbox
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -56,6 +55,36 @@ type run struct {
 	// err is the run's result. It must not be read until hasEnded is true.
 	err      error
 	hasEnded atomic.Bool
+}
+
+// setMessages picks the run's messages from those that a poll has loaded. A planned run covers the
+// first entries of its queue, whose stamps rule out any newer message that reuses an offset.
+func (r *run) setMessages(loaded map[rowID]storedMessage) {
+	r.messages = make([]storedMessage, len(r.offsets))
+	for i, e := range r.queue.entries[:len(r.offsets)] {
+		r.messages[i] = loaded[e.rowID]
+	}
+}
+
+// abandon cancels the run and frees its queue without waiting for the publisher, which may never
+// return. The run counts toward maxRuns until it ends.
+func (r *run) abandon() {
+	r.cancel()
+	r.queue.run = nil
+}
+
+func (r *run) isAbandoned() bool {
+	return r.queue.run != r
+}
+
+func (r *run) isOverdue() bool {
+	return time.Since(r.startedAt) >= leaseDuration
+}
+
+// isStuck reports whether the run's ordering key is blocked by a message that has failed or is
+// hanging.
+func (r *run) isStuck() bool {
+	return !r.isAbandoned() && (r.queue.isRetrying() || r.isOverdue())
 }
 
 // planRuns returns a run for each ready queue that fits within the concurrency and memory limits.
@@ -112,7 +141,7 @@ func (f *keyedForwarder) startRuns(ctx, graceCtx context.Context, runs []*run) {
 	}
 
 	f.runs = append(f.runs, runs...)
-	f.index.ready = slices.DeleteFunc(f.index.ready, func(queue *keyQueue) bool { return queue.run != nil })
+	f.index.removeRunningFromReady()
 }
 
 // publishRun publishes a run's messages until one fails, time runs out, or either context is
@@ -126,7 +155,7 @@ func (f *keyedForwarder) publishRun(ctx, msgCtx context.Context, r *run) error {
 
 		if stored.exists() {
 			if err := f.publishMessage(msgCtx, stored); err != nil {
-				return messageError{offset: stored.offset, error: err}
+				return messageError{offset: stored.offset, err: err}
 			}
 			f.hasPublished.Store(true)
 		}
@@ -201,8 +230,7 @@ func (f *keyedForwarder) finishRun(r *run) {
 func (f *keyedForwarder) reportIfHung(r *run) {
 	hasPendingMessage := int(r.collected) < len(r.offsets)
 	if !r.isAbandoned() && r.isOverdue() && hasPendingMessage {
-		err := errors.New("the publisher has not returned")
-		f.recordPublishFailure(messageError{offset: r.offsets[r.collected], error: err})
+		f.recordPublishFailure(messageError{offset: r.offsets[r.collected], err: errPublisherHung})
 	}
 }
 
@@ -252,25 +280,4 @@ func (f *keyedForwarder) lastRunStart() time.Time {
 		return time.Time{}
 	}
 	return f.runs[len(f.runs)-1].startedAt
-}
-
-// abandon cancels the run and frees its queue without waiting for the publisher, which may never
-// return. The run counts toward maxRuns until it ends.
-func (r *run) abandon() {
-	r.cancel()
-	r.queue.run = nil
-}
-
-func (r *run) isAbandoned() bool {
-	return r.queue.run != r
-}
-
-func (r *run) isOverdue() bool {
-	return time.Since(r.startedAt) >= leaseDuration
-}
-
-// isStuck reports whether the run's ordering key is blocked by a message that has failed or is
-// hanging.
-func (r *run) isStuck() bool {
-	return !r.isAbandoned() && (r.queue.isRetrying() || r.isOverdue())
 }

@@ -36,7 +36,7 @@ func (o *Outbox) checkLocation(ctx context.Context, loc location) {
 		return
 	}
 
-	_, alreadyChecked := o.checkedLocations.LoadOrStore(loc, true)
+	_, alreadyChecked := o.checkedLocations.LoadOrStore(loc, struct{}{})
 	if alreadyChecked {
 		return
 	}
@@ -47,10 +47,12 @@ func (o *Outbox) checkLocation(ctx context.Context, loc location) {
 	}
 
 	// The check needs a connection, and the caller may be holding the pool's last one.
-	go o.logUnknownLocation(ctx, loc, logger)
+	go o.logIfUnknownLocation(ctx, loc, logger)
 }
 
-func (o *Outbox) logUnknownLocation(ctx context.Context, loc location, logger watermill.LoggerAdapter) {
+// logIfUnknownLocation is the background part of checkLocation. It may outlive the call to Publish
+// by up to locationCheckTimeout.
+func (o *Outbox) logIfUnknownLocation(ctx context.Context, loc location, logger watermill.LoggerAdapter) {
 	ctx = context.WithoutCancel(outsideHandler(ctx))
 	ctx, cancel := context.WithTimeout(ctx, locationCheckTimeout)
 	defer cancel()

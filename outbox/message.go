@@ -54,9 +54,8 @@ func encodeMessage(topic string, msg *message.Message) ([]byte, error) {
 		msg.UUID = watermill.NewUUID()
 	}
 
-	// The JSON encoder would silently replace invalid bytes. Sprintln separates the values, so that
-	// two invalid fragments can't combine into a valid character.
-	if !utf8.ValidString(fmt.Sprintln(topic, msg.UUID, msg.Metadata)) {
+	// The JSON encoder would silently replace invalid bytes.
+	if !hasValidUTF8(topic, msg) {
 		return nil, fmt.Errorf("topic, UUID or metadata of message %q is not UTF-8; encode it", msg.UUID)
 	}
 
@@ -72,6 +71,16 @@ func encodeMessage(topic string, msg *message.Message) ([]byte, error) {
 	}
 
 	return json.Marshal(envelope)
+}
+
+// hasValidUTF8 reports whether the topic and the message's UUID and metadata are all valid UTF-8.
+func hasValidUTF8(topic string, msg *message.Message) bool {
+	for key, value := range msg.Metadata {
+		if !utf8.ValidString(key) || !utf8.ValidString(value) {
+			return false
+		}
+	}
+	return utf8.ValidString(topic) && utf8.ValidString(msg.UUID)
 }
 
 // decodeMessage is the inverse of encodeMessage.

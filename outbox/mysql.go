@@ -33,34 +33,32 @@ type mySQL struct {
 }
 
 func openMySQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
-	m, err := inspectMySQL(ctx, db, cfg)
+	m, isMigrated, err := inspectMySQL(ctx, db, cfg)
 	if err != nil {
 		return nil, err
 	}
-
-	isMigrated := m.maxStatementBytes != 0
 	if !isMigrated {
 		return nil, migrations.MissingOutboxError(m.table)
 	}
 
-	v, err := detectVitess(ctx, db, m)
+	v, isVitess, err := detectVitess(ctx, db, m)
 	if err != nil {
 		return nil, err
 	}
-	if v != nil {
+	if isVitess {
 		return v, nil
 	}
 	return m, nil
 }
 
-// inspectMySQL resolves the table's name and reads the server's statement limit. It leaves
-// maxStatementBytes at zero if the outbox hasn't been fully migrated.
-func inspectMySQL(ctx context.Context, db *sql.DB, cfg config) (mySQL, error) {
+// inspectMySQL resolves the table's name and, if the outbox has been fully migrated, reads the
+// server's statement limit.
+func inspectMySQL(ctx context.Context, db *sql.DB, cfg config) (m mySQL, isMigrated bool, err error) {
 	schema, err := migrations.MySQLSchema(ctx, db, cfg.schema)
 	if err != nil {
-		return mySQL{}, err
+		return mySQL{}, false, err
 	}
-	m := mySQL{schema: schema, table: schema + cfg.migrationSet.Table}
+	m = mySQL{schema: schema, table: schema + cfg.migrationSet.Table}
 
 	// The query returns a row only once the migration's last statement has filled the lease table.
 	// The subtraction leaves room in the packet for the command byte.
@@ -70,11 +68,14 @@ func inspectMySQL(ctx context.Context, db *sql.DB, cfg config) (mySQL, error) {
 	code, _ := drivers.MySQLCode(err)
 	switch {
 	case code == sqlstate.NoTable, code == sqlstate.NoDatabase, errors.Is(err, sql.ErrNoRows):
-		return m, nil
-	case code == codeUnknownError && strings.HasSuffix(err.Error(), "_lease not found"):
-		return m, fmt.Errorf("%w: %w; add it and %s to the VSchema", idempotency.ErrSetup, err, cfg.migrationSet.Table)
+		return m, false, nil
+	case isLeaseMissingFromVSchema(err):
+		err = fmt.Errorf("%w: %w; add it and %s to the VSchema", idempotency.ErrSetup, err, cfg.migrationSet.Table)
+		return mySQL{}, false, err
+	case err != nil:
+		return mySQL{}, false, err
 	default:
-		return m, err
+		return m, true, nil
 	}
 }
 
@@ -121,8 +122,10 @@ func (m mySQL) insertRows(ctx context.Context, tx *sql.Tx, envelopes [][]byte, e
 
 	query := m.expand("insert into {table} (created_at, envelope%s) values %s", extra.nameSQL, strings.Join(rows, ", "))
 	if len(query) > m.maxStatementBytes {
+		// The payload is base64-encoded in the envelope and again here, which nearly doubles its
+		// size.
 		err := errors.New("the message takes more than half of max_allowed_packet of the server; raise it")
-		return invalidMessageError{error: err}
+		return invalidMessageError{err: err}
 	}
 
 	return execute(ctx, tx, query)
@@ -137,6 +140,8 @@ func (mySQL) locate(ctx context.Context, q querier) (location, error) {
 	return location{server: host + ":" + port + "/" + serverID}, nil
 }
 
+// checkPrivileges tries out the statements that forwarding needs, because the server checks some
+// privileges only when a statement uses them. The caller must roll tx back.
 func (m mySQL) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
 	if _, err := m.takeBatch(ctx, tx); err != nil {
 		return err

@@ -30,7 +30,7 @@ func (m mySQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, error
 		return nil, err
 	}
 
-	if err := execute(ctx, q, m.expand(takeQuery, offsets[0], leaseDuration/time.Second)); err != nil {
+	if err := execute(ctx, q, m.expand(takeQuery, offsets[0], int(leaseDuration.Seconds()))); err != nil {
 		return nil, err
 	}
 	return m.load(ctx, q, offsets)
@@ -39,17 +39,17 @@ func (m mySQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, error
 func (m mySQL) setLease(ctx context.Context, q querier, holder int64, ttl time.Duration) error {
 	const query = "update {table}_lease set held_until = utc_timestamp(6) + interval %d second " +
 		"where id = 1 and message_id = %d"
-	return execute(ctx, q, m.expand(query, ttl/time.Second, holder))
+	return execute(ctx, q, m.expand(query, int(ttl.Seconds()), holder))
 }
 
 func (m mySQL) holdLease(ctx context.Context, q querier, owner int64) (bool, error) {
 	const (
-		takeQuery = `update {table}_lease set held_until = utc_timestamp(6) + interval %d second, message_id = %d
+		takeQuery = `update {table}_lease set held_until = utc_timestamp(6) + interval %[1]d second, message_id = %[2]d
 		where id = 1 and (message_id = %[2]d or utc_timestamp(6) >= held_until)`
 		checkQuery = "select message_id = %d from {table}_lease where id = 1"
 	)
 
-	if err := execute(ctx, q, m.expand(takeQuery, leaseDuration/time.Second, owner)); err != nil {
+	if err := execute(ctx, q, m.expand(takeQuery, int(leaseDuration.Seconds()), owner)); err != nil {
 		return false, err
 	}
 

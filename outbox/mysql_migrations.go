@@ -28,18 +28,18 @@ const (
 )
 
 func migrateMySQL(ctx context.Context, db *sql.DB, cfg config) error {
-	m, err := inspectMySQL(ctx, db, cfg)
+	m, _, err := inspectMySQL(ctx, db, cfg)
 	if err != nil {
 		return err
 	}
 
-	v, err := detectVitess(ctx, db, m)
+	v, isVitess, err := detectVitess(ctx, db, m)
 	if err != nil {
 		return err
 	}
 
 	set := cfg.migrationSet
-	set.IsSharded = v != nil && v.isSharded
+	set.IsSharded = isVitess && v.isSharded
 	if err := set.Migrate(ctx, tables.MySQL{}, db, tables.Config{Schema: cfg.schema, Logger: cfg.logger}); err != nil {
 		return err
 	}

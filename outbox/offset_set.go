@@ -3,7 +3,8 @@ package outbox
 const bitsPerWord = 64
 
 // offsetSet is a set of offsets stored as a sparse bitmap, which takes about one bit per offset if
-// they're close together. The zero value is an empty set.
+// they're close together. The zero value is an empty set. Offsets must not be negative, which holds
+// for the [index] because its scans start above zero.
 type offsetSet struct {
 	words map[int64]uint64
 	count int

@@ -40,7 +40,8 @@ type Outbox struct {
 	// checkedLocations is the set of other locations that checkLocation has already seen.
 	checkedLocations *sync.Map
 
-	// orderingKey points to the function given to WithKey. It's nil without that option.
+	// orderingKey points to the function given to WithKey. It's nil if there is none. A plain func
+	// field would break the public API by making Outbox incomparable.
 	orderingKey *orderingKeyFunc
 
 	// logger is nil if the default logger should be used.
@@ -59,7 +60,7 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 		return nil, fmt.Errorf("outbox: New: %w", err)
 	}
 
-	if err := o.dryRun(ctx); err != nil {
+	if err := o.dialect.dryRun(ctx, o); err != nil {
 		// A temporary failure, such as a read-only server during a failover, isn't a setup error.
 		if ctx.Err() != nil || sqlstate.Fault(err) == idempotency.FaultDatabase {
 			return nil, fmt.Errorf("outbox: New: %w", err)
@@ -80,20 +81,7 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 //
 // [postpones an optional upgrade]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/outbox.md#mysql-and-mariadb
 func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
-	ctx = outsideHandler(ctx)
-
-	cfg, err := newConfig(opts)
-	if err != nil {
-		return fmt.Errorf("outbox: Migrate: %w", err)
-	}
-
-	kind, err := detectDatabase(ctx, db)
-	if err != nil {
-		return fmt.Errorf("outbox: Migrate: %w", err)
-	}
-
-	migrate := tables.Choose(kind, migratePostgreSQL, migrateMySQL, migrateSQLite)
-	if err := migrate(ctx, db, cfg); err != nil {
+	if err := migrate(outsideHandler(ctx), db, opts); err != nil {
 		return fmt.Errorf("outbox: Migrate: %w", err)
 	}
 	return nil
@@ -106,12 +94,7 @@ func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 func (o *Outbox) Backlog(ctx context.Context) (messages int, age time.Duration, err error) {
 	ctx = outsideHandler(ctx)
 
-	var stats backlogStats
-	err = o.transact(ctx, func(conn *sql.Conn) error {
-		var err error
-		stats, err = o.dialect.backlog(ctx, conn)
-		return err
-	})
+	stats, err := queryInTx(ctx, o, o.dialect.backlog)
 	if err != nil {
 		return 0, 0, fmt.Errorf("outbox: Backlog: %w", err)
 	}
@@ -137,14 +120,32 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 		return nil, err
 	}
 
-	return &Outbox{
+	o := &Outbox{
 		db:               db,
 		dialect:          d,
 		table:            d.tableName(),
 		checkedLocations: new(sync.Map),
-		orderingKey:      cfg.orderingKey,
 		logger:           cfg.logger,
-	}, nil
+	}
+	if cfg.orderingKey != nil {
+		o.orderingKey = &cfg.orderingKey
+	}
+	return o, nil
+}
+
+func migrate(ctx context.Context, db *sql.DB, opts []Option) error {
+	cfg, err := newConfig(opts)
+	if err != nil {
+		return err
+	}
+
+	kind, err := detectDatabase(ctx, db)
+	if err != nil {
+		return err
+	}
+
+	migrateDialect := tables.Choose(kind, migratePostgreSQL, migrateMySQL, migrateSQLite)
+	return migrateDialect(ctx, db, cfg)
 }
 
 // detectDatabase finds out which kind of database db is connected to.

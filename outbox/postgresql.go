@@ -222,13 +222,18 @@ func (p postgreSQL) backlog(ctx context.Context, q querier) (backlogStats, error
 	return stats, err
 }
 
-// expand replaces the {table}, {payloadSize} and {stamp} placeholders in a statement.
+// expand replaces the placeholders in a statement.
 func (p postgreSQL) expand(statement string) string {
 	payloadSize := "octet_length(payload)"
 	if strings.HasPrefix(p.payloadType, "json") {
 		payloadSize = "octet_length(payload::text)"
 	}
 
-	marks := tables.Placeholders{"table": p.table, "payloadSize": payloadSize, "stamp": outboxes.PostgreSQLStamp}
-	return marks.Expand(statement)
+	return tables.Placeholders{
+		"table":       p.table,
+		"payloadSize": payloadSize,
+		"stamp":       outboxes.PostgreSQLStamp,
+		"newLease":    pgNewLease,
+		"isLeased":    pgIsLeased,
+	}.Expand(statement)
 }

@@ -2,7 +2,7 @@ package outbox
 
 import (
 	"context"
-	"fmt"
+	"strconv"
 	"time"
 )
 
@@ -30,12 +30,12 @@ const (
 // bytes, unless another instance has the lease. If several rows share the first offset, they all
 // get the lease, so "limit 1" is needed to keep the join from duplicating messages.
 const pgTakeBatchQuery = `with next as (
-		select "offset", {stamp} as stamp, payload, ` + pgIsLeased + ` as is_leased, ` +
+		select "offset", {stamp} as stamp, payload, {isLeased} as is_leased, ` +
 	`sum({payloadSize}) over (order by "offset") as size
 		from (select * from {table} order by "offset" limit $2) first
 	), lease as (
-		update {table} set metadata = ` + pgNewLease + `
-		where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not ` + pgIsLeased + `
+		update {table} set metadata = {newLease}
+		where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not {isLeased}
 		returning "offset"
 	)
 	select next."offset", next.stamp, next.payload from next, (select "offset" from lease limit 1) lease
@@ -58,7 +58,7 @@ func (p postgreSQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, 
 }
 
 func (p postgreSQL) setLease(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
-	const query = `update {table} set metadata = ` + pgNewLease + ` where "offset" = $2`
+	const query = `update {table} set metadata = {newLease} where "offset" = $2`
 
 	rowExists, err := execAffected(ctx, q, p.expand(query), ttl.Seconds(), firstOffset)
 	if err != nil {
@@ -73,10 +73,10 @@ func (p postgreSQL) setLease(ctx context.Context, q querier, firstOffset int64, 
 // setMovedLease is setLease for a batch whose first message an operator has discarded. Discarding
 // moves the lease to a later message and records the original offset under "batch".
 func (p postgreSQL) setMovedLease(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
-	const query = `update {table} set metadata = (metadata::jsonb || ` + pgNewLease + `::jsonb)::json
+	const query = `update {table} set metadata = (metadata::jsonb || {newLease}::jsonb)::json
 	where "offset" = any (array(select "offset" from {table} order by "offset" limit $2)) and metadata ->> 'batch' = $3`
 
-	_, err := q.ExecContext(ctx, p.expand(query), ttl.Seconds(), maxBatchMessages, fmt.Sprint(firstOffset))
+	_, err := q.ExecContext(ctx, p.expand(query), ttl.Seconds(), maxBatchMessages, strconv.FormatInt(firstOffset, 10))
 	return err
 }
 
@@ -84,9 +84,9 @@ func (p postgreSQL) setMovedLease(ctx context.Context, q querier, firstOffset in
 // be first keep their copy of the lease until it's released or they're deleted.
 func (p postgreSQL) holdLease(ctx context.Context, q querier, owner int64) (bool, error) {
 	const query = `with next as (select "offset", metadata from {table} order by "offset" limit $2)
-	update {table} set metadata = (` + pgNewLease + `::jsonb || jsonb_build_object('owner', $3::text))::json
+	update {table} set metadata = ({newLease}::jsonb || jsonb_build_object('owner', $3::text))::json
 	where "offset" = (select min("offset") from next ` +
-		`having not bool_or(` + pgIsLeased + ` and metadata ->> 'owner' is distinct from $3))`
+		`having not bool_or({isLeased} and metadata ->> 'owner' is distinct from $3))`
 
 	// Wait for the lock, or the owner would lose its lease whenever another instance happened to be
 	// polling.
@@ -94,13 +94,14 @@ func (p postgreSQL) holdLease(ctx context.Context, q querier, owner int64) (bool
 		return false, err
 	}
 
-	return execAffected(ctx, q, p.expand(query), leaseDuration.Seconds(), maxBatchMessages, fmt.Sprint(owner))
+	ownerText := strconv.FormatInt(owner, 10)
+	return execAffected(ctx, q, p.expand(query), leaseDuration.Seconds(), maxBatchMessages, ownerText)
 }
 
 func (p postgreSQL) releaseLease(ctx context.Context, q querier, owner int64) error {
 	const query = `update {table} set metadata = '{}'
 	where "offset" = any (array(select "offset" from {table} order by "offset" limit $1)) and metadata ->> 'owner' = $2`
 
-	_, err := q.ExecContext(ctx, p.expand(query), maxBatchMessages, fmt.Sprint(owner))
+	_, err := q.ExecContext(ctx, p.expand(query), maxBatchMessages, strconv.FormatInt(owner, 10))
 	return err
 }

@@ -22,6 +22,8 @@ func (p postgreSQLUnleased) checkPrivileges(ctx context.Context, tx *sql.Tx) err
 	return execute(ctx, tx, "explain "+p.expand(pgLockFirstRowQuery), p.expand("explain delete from {table}"))
 }
 
+// delete is like [postgreSQL.delete], but never releases a moved lease, since the role isn't
+// allowed to run that UPDATE.
 func (p postgreSQLUnleased) delete(ctx context.Context, q querier, published []rowID) error {
 	offsets, stamps := joinRowIDs(published)
 	_, err := q.ExecContext(ctx, p.expand(pgDeleteQuery), offsets, stamps)

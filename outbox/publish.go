@@ -21,6 +21,8 @@ const (
 	maxInsertBytes    = 1 << 20
 )
 
+var errDifferentTxs = errors.New("messages belong to different transactions; call SetContext on each")
+
 // Publish stores messages in the transaction carried by their context, as [Publisher.Publish] does.
 // If the context has no transaction, it returns an error wrapping [idempotency.ErrNoTx].
 func (o *Outbox) Publish(topic string, messages ...*message.Message) error {
@@ -71,12 +73,12 @@ func (o *Outbox) store(ctx context.Context, findTx txFinder, topic string, messa
 	var chunk insertChunk
 	for _, msg := range messages {
 		if err := checkSameTx(msg.Context(), findTx, tx); err != nil {
-			return invalidMessageError{error: err}
+			return invalidMessageError{err: err}
 		}
 
 		envelope, err := encodeMessage(topic, msg)
 		if err != nil {
-			return invalidMessageError{error: err}
+			return invalidMessageError{err: err}
 		}
 
 		if !chunk.hasRoomFor(envelope) {
@@ -95,7 +97,7 @@ func (o *Outbox) store(ctx context.Context, findTx txFinder, topic string, messa
 func checkSameTx(ctx context.Context, findTx txFinder, want any) error {
 	tx, err := findTx(ctx)
 	if err != nil || tx != want {
-		return errors.Join(errors.New("messages belong to different transactions; call SetContext on each"), err)
+		return errors.Join(errDifferentTxs, err)
 	}
 	return nil
 }
@@ -170,9 +172,13 @@ func (c *insertChunk) add(envelope []byte) {
 // invalidMessageError marks an error caused by the message itself, such as its size or encoding, so
 // retrying can't help.
 type invalidMessageError struct {
-	error
+	err error
+}
+
+func (e invalidMessageError) Error() string {
+	return e.err.Error()
 }
 
 func (e invalidMessageError) Unwrap() error {
-	return e.error
+	return e.err
 }

@@ -38,9 +38,8 @@ type Publisher struct {
 
 	shutdownOnce sync.Once
 
-	// mayDrain reports whether it's safe for Shutdown to forward the remaining messages, which
-	// depends on the arguments of Start. It's nil until Start is called.
-	mayDrain atomic.Pointer[func() bool]
+	// lastStart is nil until Start is called.
+	lastStart atomic.Pointer[startArgs]
 
 	// idleSince is when the Publisher was created or last stopped forwarding. It's nil during
 	// forwarding, and after logIfIdle has logged.
@@ -48,6 +47,13 @@ type Publisher struct {
 }
 
 var _ message.Publisher = (*Publisher)(nil)
+
+// startArgs holds the arguments of [Publisher.Start], which determine whether it's safe for
+// Shutdown to forward the remaining messages.
+type startArgs struct {
+	ctx    context.Context //nolint:containedctx // Shutdown only checks whether it has been canceled.
+	router *message.Router
+}
 
 // OpenPublisher creates or upgrades the outbox table and returns a [Publisher] that wraps broker.
 // It's equivalent to calling [Migrate] and then [NewPublisher]. Call [Publisher.Start] to begin
@@ -77,12 +83,12 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 			idempotency.ErrSetup, broker)
 	}
 
-	outbox, err := New(ctx, db, opts...)
+	o, err := New(ctx, db, opts...)
 	if err != nil {
 		return nil, err
 	}
 
-	p := &Publisher{outbox: outbox, broker: broker, safety: safetyOf(broker)}
+	p := &Publisher{outbox: o, broker: broker, safety: safetyOf(broker)}
 	p.stopped, p.stop = context.WithCancel(context.Background())
 	p.markIdle()
 	return p, nil
@@ -110,9 +116,7 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 //
 // [outbox reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/outbox.md#forwarding
 func (p *Publisher) Start(ctx context.Context, router *message.Router) {
-	mayDrain := func() bool { return p.safety.allowsDrain(ctx, router) }
-	p.mayDrain.Store(&mayDrain)
-
+	p.lastStart.Store(&startArgs{ctx: ctx, router: router})
 	p.idleSince.Store(nil)
 	p.forwarders.Go(func() { p.runForwarder(ctx, router) })
 }
@@ -150,12 +154,16 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	ctx := handlertx.OutsideSavepoints(transactional[0].Context())
 
 	if isDeadLetterAfterHandler(ctx, transactional[0]) {
-		if err := p.outbox.store(ctx, innermostTx, topic, transactional); err != nil {
+		err := p.outbox.store(ctx, innermostTx, topic, transactional)
+		if err != nil {
 			// The leftover transaction is unusable, but the dead letter still has to go out.
 			return p.broker.Publish(topic, messages...)
 		}
-	} else if err := p.outbox.storeAndReport(ctx, innermostTx, topic, transactional); err != nil {
-		return err
+	} else {
+		err := p.outbox.storeAndReport(ctx, innermostTx, topic, transactional)
+		if err != nil {
+			return err
+		}
 	}
 	p.logIfIdle()
 
@@ -186,7 +194,7 @@ func (p *Publisher) runForwarder(ctx context.Context, router *message.Router) {
 		}
 	}
 
-	f := newForwarder(p.outbox, p.broker, nil, shutdownGrace-cleanupTime)
+	f := newForwarder(p.outbox, p.broker, p.outbox.forwarderLogger(), inFlightGrace)
 	f.forward(outsideHandler(ctx))
 }
 

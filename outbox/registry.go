@@ -57,10 +57,11 @@ func (r *forwarderRegistry) find(o *Outbox, loc location) *forwarder {
 			continue
 		}
 
+		isAtLocation := f.outbox.isAt(loc)
 		switch {
-		case f.outbox.isAt(loc) && f.outbox == o:
+		case isAtLocation && f.outbox == o:
 			return f
-		case f.outbox.isAt(loc):
+		case isAtLocation:
 			best = f
 		case best == nil && f.outbox.initialLocation == o.initialLocation:
 			// A failover changes the location, but outboxes that started at the same one still

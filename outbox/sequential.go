@@ -12,6 +12,15 @@ import (
 // others go first. A healthy broker is much faster.
 const slowPublishThreshold = time.Second
 
+// pollDelay is the wait between two polls.
+type pollDelay struct {
+	duration time.Duration
+
+	// endsOnCommit lets a commit cut the wait short. It's set only if the forwarder is simply idle,
+	// since a new message doesn't fix a failure or free another instance's lease.
+	endsOnCommit bool
+}
+
 // sequentialForwarder publishes messages one at a time, in order. It leases a batch, publishes it,
 // deletes it, and then competes with the other instances for the next batch.
 //
@@ -49,11 +58,11 @@ func (f *sequentialForwarder) loop(ctx context.Context) {
 
 // forwardBatch forwards the next batch, if there is one, and returns the delay before the next
 // poll.
-func (f *sequentialForwarder) forwardBatch(ctx context.Context) time.Duration {
+func (f *sequentialForwarder) forwardBatch(ctx context.Context) pollDelay {
 	messages, err := f.poll(ctx)
 	if err != nil {
 		f.recordPollFailure(err)
-		return retryInterval
+		return pollDelay{duration: retryInterval}
 	}
 	f.databaseFailures.resolve()
 
@@ -64,13 +73,13 @@ func (f *sequentialForwarder) forwardBatch(ctx context.Context) time.Duration {
 	switch {
 	case f.lastPublishErr != nil:
 		// Healthy instances poll more often than this, so one of them will get the next lease.
-		return retryInterval
+		return pollDelay{duration: retryInterval}
 	case len(messages) > 0:
-		return 0
+		return pollDelay{duration: 0}
 	case f.lastPublishWasSlow:
-		return yieldInterval
+		return pollDelay{duration: yieldInterval}
 	default:
-		return pollInterval
+		return pollDelay{duration: pollInterval, endsOnCommit: f.tableState == tableEmpty}
 	}
 }
 
@@ -86,22 +95,10 @@ func (f *sequentialForwarder) poll(ctx context.Context) ([]storedMessage, error)
 		return nil, nil
 	}
 
-	needsFirstOffset := f.needsFirstOffset()
-
-	var messages []storedMessage
-	err := f.outbox.transact(ctx, func(conn *sql.Conn) error {
-		var err error
-		if needsFirstOffset {
-			messages, err = f.takeBatchIfNeeded(ctx, conn)
-		} else {
-			messages, err = f.outbox.dialect.takeBatch(ctx, conn)
-		}
-		return err
-	})
-	if err != nil {
-		return nil, err
+	if f.needsFirstOffset() {
+		return queryInTx(ctx, f.outbox, f.takeBatchIfNeeded)
 	}
-	return messages, nil
+	return queryInTx(ctx, f.outbox, f.outbox.dialect.takeBatch)
 }
 
 // needsFirstOffset reports whether a poll has to query the first offset. In normal operation, the
@@ -112,55 +109,55 @@ func (f *sequentialForwarder) needsFirstOffset() bool {
 
 // takeBatchIfNeeded checks how far forwarding has progressed, and leases the next batch only if
 // there's work left for this instance.
-func (f *sequentialForwarder) takeBatchIfNeeded(ctx context.Context, conn *sql.Conn) ([]storedMessage, error) {
-	first, err := f.outbox.dialect.firstOffset(ctx, conn)
+func (f *sequentialForwarder) takeBatchIfNeeded(ctx context.Context, q querier) ([]storedMessage, error) {
+	first, err := f.outbox.dialect.firstOffset(ctx, q)
 	if err != nil {
 		return nil, err
 	}
 
-	shouldStandBy := f.recordProgress(first)
+	shouldStandBy := f.hasProgressed(first) && f.isPublisherUnhealthy()
+	f.recordProgress(first)
 	if shouldStandBy || f.tableState == tableEmpty || f.isDrained() {
 		return nil, nil
 	}
 
-	return f.outbox.dialect.takeBatch(ctx, conn)
+	return f.outbox.dialect.takeBatch(ctx, q)
 }
 
-// recordProgress compares the table's first offset with the previous one and logs what has changed.
-// It reports whether this instance should stand by and leave the messages to the others.
-func (f *sequentialForwarder) recordProgress(first sql.NullInt64) (shouldStandBy bool) {
+// recordProgress records the table's first offset, and logs if a failed message has left the table.
+func (f *sequentialForwarder) recordProgress(first sql.NullInt64) {
 	isFailedMessageGone := !first.Valid || first.Int64 > f.failedOffset
 	if isFailedMessageGone {
 		f.brokerFailures.resolve()
 	}
 
-	hasProgressed := first.Int64 != f.firstOffset
 	wasBlocked := f.lastPublishErr != nil && f.firstOffset == f.failedOffset
-	if hasProgressed && wasBlocked {
+	if f.hasProgressed(first) && wasBlocked {
 		f.logger.Info("idempotency: outbox stands by while other instances publish, or for a second after a discard",
 			watermill.LogFields{"table": f.outbox.table, "failure": f.lastPublishErr})
 	}
 
 	f.recordFirstOffset(first)
-	return hasProgressed && f.isPublisherUnhealthy()
+}
+
+// hasProgressed reports whether the table's first offset differs from the one last recorded.
+func (f *sequentialForwarder) hasProgressed(first sql.NullInt64) bool {
+	return first.Int64 != f.firstOffset
 }
 
 func (f *sequentialForwarder) isPublisherUnhealthy() bool {
 	return f.lastPublishErr != nil || f.lastPublishWasSlow
 }
 
-// waitForNextPoll sleeps for delay. A commit cuts the sleep short only if the forwarder is simply
-// idle, since a new message doesn't fix a failure or free another instance's lease.
-func (f *sequentialForwarder) waitForNextPoll(ctx context.Context, delay time.Duration) {
+func (f *sequentialForwarder) waitForNextPoll(ctx context.Context, delay pollDelay) {
 	var wakeups <-chan struct{}
-	isIdle := f.tableState == tableEmpty && delay == pollInterval
-	if isIdle {
+	if delay.endsOnCommit {
 		wakeups = f.waker.wakeups
 	}
 
 	select {
 	case <-wakeups:
-	case <-time.After(delay):
+	case <-time.After(delay.duration):
 	case <-ctx.Done():
 	}
 }

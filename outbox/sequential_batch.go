@@ -3,7 +3,6 @@ package outbox
 import (
 	"context"
 	"database/sql"
-	"fmt"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -98,8 +97,8 @@ func (f *sequentialForwarder) publishMessage(ctx context.Context, lease *batchLe
 				cancelMessage()
 			}
 
-			hungErr := fmt.Errorf("message %s to topic %q: the publisher has not returned", msg.UUID, topic)
-			f.brokerFailures.record(messageError{offset: stored.offset, error: hungErr})
+			hungErr := wrapPublishError(topic, msg, errPublisherHung)
+			f.brokerFailures.record(messageError{offset: stored.offset, err: hungErr})
 		}
 	}
 }
@@ -121,12 +120,7 @@ func (f *sequentialForwarder) isDeleted(ctx context.Context, offset int64) bool 
 	ctx, cancel := context.WithTimeout(ctx, renewalInterval)
 	defer cancel()
 
-	var first sql.NullInt64
-	err := f.outbox.transact(ctx, func(conn *sql.Conn) error {
-		var err error
-		first, err = f.outbox.dialect.firstOffset(ctx, conn)
-		return err
-	})
+	first, err := queryInTx(ctx, f.outbox, f.outbox.dialect.firstOffset)
 	if err != nil {
 		return false
 	}
@@ -141,7 +135,7 @@ func (f *sequentialForwarder) recordPublishFailure(offset int64, err error) {
 	// the next poll from mistaking it for another instance's progress.
 	f.firstOffset = offset
 
-	f.brokerFailures.record(messageError{offset: offset, error: err})
+	f.brokerFailures.record(messageError{offset: offset, err: err})
 }
 
 // releaseBatch deletes the messages published so far and releases the lease. It runs twice for a

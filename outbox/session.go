@@ -27,8 +27,8 @@ var errReplica = errors.New("the server is read-only")
 // transact runs fn in a short transaction on the outbox's own pool. On SQLite, fn may be called
 // more than once.
 func (o *Outbox) transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
-	if s, ok := o.dialect.(*sqlite); ok {
-		return s.transact(ctx, fn)
+	if manager, ok := o.dialect.(connectionManager); ok {
+		return manager.transact(ctx, fn)
 	}
 
 	conn, err := conns.Acquire(ctx, nil, o.connect)
@@ -43,6 +43,21 @@ func (o *Outbox) transact(ctx context.Context, fn func(conn *sql.Conn) error) er
 		return err
 	}
 	return nil
+}
+
+// queryInTx runs query with [Outbox.transact], and returns its result if the transaction succeeds.
+func queryInTx[T any](ctx context.Context, o *Outbox, query func(context.Context, querier) (T, error)) (T, error) {
+	var result T
+	err := o.transact(ctx, func(conn *sql.Conn) error {
+		var err error
+		result, err = query(ctx, conn)
+		return err
+	})
+	if err != nil {
+		var zero T
+		return zero, err
+	}
+	return result, nil
 }
 
 // connect takes a connection from the pool.
@@ -91,16 +106,18 @@ func (o *Outbox) hasMessages(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
 	defer cancel()
 
-	pool := o.db
-	if s, ok := o.dialect.(*sqlite); ok {
-		pool = s.pool
-	}
-
-	conn, err := pool.Conn(ctx)
+	conn, err := o.peekConn(ctx)
 	if err != nil {
 		return false, err
 	}
 	defer func() { _ = conn.Close() }()
 
 	return o.dialect.peek(ctx, conn)
+}
+
+func (o *Outbox) peekConn(ctx context.Context) (*sql.Conn, error) {
+	if manager, ok := o.dialect.(connectionManager); ok {
+		return manager.peekConn(ctx)
+	}
+	return o.db.Conn(ctx)
 }

@@ -2,7 +2,6 @@ package outbox
 
 import (
 	"context"
-	"database/sql"
 	"log/slog"
 	"time"
 
@@ -26,6 +25,10 @@ const (
 	cleanupTime = time.Second
 )
 
+// inFlightGrace is the longest that an in-flight message can take during a shutdown and still leave
+// time to delete it.
+const inFlightGrace = shutdownGrace - cleanupTime
+
 // Shutdown retries its first query a few times to get past broken connections. More attempts would
 // delay every program that has already closed its pool.
 const (
@@ -33,10 +36,20 @@ const (
 	firstDrainBackoff = pollInterval / 2
 )
 
+// drainStatus says how far Shutdown has come in forwarding the remaining messages.
+type drainStatus uint8
+
+const (
+	// drainSkipped means that forwarding isn't known to be safe.
+	drainSkipped drainStatus = iota
+
+	drainIncomplete
+	drainComplete
+)
+
 // drainResult describes what a shutdown has left in the table.
 type drainResult struct {
-	// hasFailed is true if Shutdown tried to forward its messages but couldn't forward them all.
-	hasFailed bool
+	status drainStatus
 
 	// remaining is the number of messages in the table, unless counting them failed with countErr.
 	remaining int
@@ -68,14 +81,17 @@ func (p *Publisher) Shutdown() error {
 // stopAndDrain stops the background forwarders, forwards the remaining messages if that's safe, and
 // logs how many are left.
 func (p *Publisher) stopAndDrain() {
-	mayDrain := p.mayDrain.Load()
-	wasStarted := mayDrain != nil
-	shouldDrain := wasStarted && (*mayDrain)()
-
-	p.stop()
-	if !wasStarted {
+	start := p.lastStart.Load()
+	if start == nil {
+		p.stop()
 		return
 	}
+
+	status := drainSkipped
+	if p.safety.allowsDrain(start.ctx, start.router) {
+		status = drainIncomplete
+	}
+	p.stop()
 
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownGrace)
 	defer cancel()
@@ -83,30 +99,29 @@ func (p *Publisher) stopAndDrain() {
 	// Enforcing the timeout takes a goroutine, because some statements ignore their context, such
 	// as one that's waiting for a SQLite lock.
 	done := make(chan drainResult, 1)
-	go func() { done <- p.drainAndCount(ctx, shouldDrain) }()
+	go func() { done <- p.drainAndCount(ctx, status) }()
 
 	var result drainResult
 	select {
 	case result = <-done:
 	case <-ctx.Done():
-		result = drainResult{hasFailed: shouldDrain, countErr: ctx.Err()}
+		result = drainResult{status: status, countErr: ctx.Err()}
 	}
 
-	p.logRemaining(ctx, result, shouldDrain)
+	p.logRemaining(ctx, result)
 }
 
-// drainAndCount waits for the background forwarders to stop, drains the table if shouldDrain is
-// set, and counts what's left.
-func (p *Publisher) drainAndCount(ctx context.Context, shouldDrain bool) drainResult {
+// drainAndCount waits for the background forwarders to stop, drains the table unless status is
+// drainSkipped, and counts what's left.
+func (p *Publisher) drainAndCount(ctx context.Context, status drainStatus) drainResult {
 	// Waiting for the forwarders counts toward drainTime.
 	drainCtx, cancelDrain := context.WithTimeout(ctx, drainTime)
 	defer cancelDrain()
 	p.forwarders.Wait()
 
-	var result drainResult
-	if shouldDrain {
-		isDrained := p.drain(drainCtx)
-		result.hasFailed = !isDrained
+	result := drainResult{status: status}
+	if status != drainSkipped {
+		result.status = p.drain(drainCtx)
 	}
 
 	countCtx, cancelCount := context.WithTimeout(ctx, cleanupTime)
@@ -116,22 +131,29 @@ func (p *Publisher) drainAndCount(ctx context.Context, shouldDrain bool) drainRe
 	return result
 }
 
-// drain forwards the messages that are stored right now. It reports whether they all left the table
-// before ctx was canceled, no matter which instance published them.
-func (p *Publisher) drain(ctx context.Context) bool {
+// drain forwards the messages that are stored right now. It's complete if they all leave the table
+// before ctx is canceled, no matter which instance publishes them.
+func (p *Publisher) drain(ctx context.Context) drainStatus {
 	lastOffset, ok := p.findLastOffset(ctx)
-	if !ok {
-		return false
-	}
-	if lastOffset <= 0 {
-		// There's nothing to forward. Zero means that the table is empty.
-		return lastOffset == 0
+	switch {
+	case !ok:
+		return drainIncomplete
+	case lastOffset == 0:
+		// The table is empty.
+		return drainComplete
+	case lastOffset < 0:
+		// A forwarder can only drain up to a positive offset.
+		return drainIncomplete
 	}
 
-	f := newForwarder(p.outbox, p.broker, nil, lastMessageTime)
+	f := newForwarder(p.outbox, p.broker, p.outbox.forwarderLogger(), lastMessageTime)
 	f.drainOffset = lastOffset
 	f.forward(ctx)
-	return f.isDrained()
+
+	if !f.isDrained() {
+		return drainIncomplete
+	}
+	return drainComplete
 }
 
 // findLastOffset returns the table's highest offset, or false if no attempt to read it succeeded.
@@ -142,13 +164,9 @@ func (p *Publisher) findLastOffset(ctx context.Context) (int64, bool) {
 			break
 		}
 
-		var lastOffset int64
-		err := p.outbox.transact(ctx, func(conn *sql.Conn) error {
-			var err error
-			lastOffset, err = p.outbox.dialect.lastOffset(ctx, conn)
-			return err
-		})
+		lastOffset, err := queryInTx(ctx, p.outbox, p.outbox.dialect.lastOffset)
 		if err != nil {
+			// If the problem persists, counting the remaining messages will fail too and be logged.
 			continue
 		}
 		return lastOffset, true
@@ -157,13 +175,13 @@ func (p *Publisher) findLastOffset(ctx context.Context) (int64, bool) {
 	return 0, false
 }
 
-func (p *Publisher) logRemaining(ctx context.Context, result drainResult, triedToDrain bool) {
+func (p *Publisher) logRemaining(ctx context.Context, result drainResult) {
 	logger := logs.To(p.outbox.logger).With("table", p.outbox.table)
 
 	// Remaining messages are normal during a deployment, since other instances keep storing and
 	// forwarding them. Only a failure needs attention.
 	level := slog.LevelInfo
-	if result.hasFailed {
+	if result.status == drainIncomplete {
 		level = slog.LevelWarn
 	}
 
@@ -173,7 +191,7 @@ func (p *Publisher) logRemaining(ctx context.Context, result drainResult, triedT
 		return
 	}
 
-	if !triedToDrain && p.safety == unknownSafety {
+	if result.status == drainSkipped && p.safety == unknownSafety {
 		const hint = "Shutdown does not know this publisher; " +
 			"if it needs no handler of this process, call Start(context.Background(), nil)"
 		logger = logger.With("hint", hint)

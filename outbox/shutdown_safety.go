@@ -25,7 +25,8 @@ const (
 // subscriber or returns an error. Core NATS, watermill-amqp's publisher and
 // amqpmessage.AllowUnrouted do neither.
 var safePublisherTypes = regexp.MustCompile(`^github\.com/(` +
-	`ThreeDotsLabs/watermill-((kafka|sql|redisstream|googlecloud|aws)/.*|nats/.*/jetstream)\.Publisher|` +
+	`ThreeDotsLabs/watermill-(kafka|sql|redisstream|googlecloud|aws)/.*\.Publisher|` +
+	`ThreeDotsLabs/watermill-nats/.*/jetstream\.Publisher|` +
 	`watermill-idempotency/idempotency/amqpmessage\.publisher)$`)
 
 const (

@@ -36,6 +36,8 @@ type sqlite struct {
 	writeConn atomic.Pointer[sql.Conn]
 }
 
+var _ connectionManager = (*sqlite)(nil)
+
 func migrateSQLite(ctx context.Context, db *sql.DB, cfg config) error {
 	return cfg.migrationSet.Migrate(ctx, tables.SQLite{}, db, tables.Config{Logger: cfg.logger})
 }
@@ -96,30 +98,20 @@ func (s *sqlite) locate(ctx context.Context, q querier) (location, error) {
 	return location{database: file}, nil
 }
 
-// checkPrivileges does nothing, because the dry run uses checkWritable instead.
-func (*sqlite) checkPrivileges(context.Context, *sql.Tx) error {
-	return nil
-}
-
-// checkWritable calls refreshLocation and verifies that the table can be read and written. It
+// checkWritable verifies that the table can be read and written, in a transaction from inReadTx. It
 // doesn't wait for the write lock, which a handler may hold for a long time.
-func (s *sqlite) checkWritable(ctx context.Context, refreshLocation func(context.Context, querier) error) error {
-	return s.inReadTx(ctx, func(conn *sql.Conn) error {
-		if err := refreshLocation(ctx, conn); err != nil {
-			return err
-		}
-		if _, err := s.load(ctx, conn, []int64{0}); err != nil {
-			return err
-		}
-
-		// Now that the transaction has read, a write fails immediately if the lock is taken. Unlike
-		// a read-only database, that isn't a setup problem.
-		err := s.exec(ctx, conn, "delete from {table} where id = 0")
-		if drivers.SQLiteCode(err) == sqlstate.SQLiteBusy {
-			return nil
-		}
+func (s *sqlite) checkWritable(ctx context.Context, conn *sql.Conn) error {
+	if _, err := s.load(ctx, conn, []int64{0}); err != nil {
 		return err
-	})
+	}
+
+	// Now that the transaction has read, a write fails immediately if the lock is taken. Unlike
+	// a read-only database, that isn't a setup problem.
+	err := s.exec(ctx, conn, "delete from {table} where id = 0")
+	if drivers.SQLiteCode(err) == sqlstate.SQLiteBusy {
+		return nil
+	}
+	return err
 }
 
 func (s *sqlite) peek(ctx context.Context, conn *sql.Conn) (bool, error) {

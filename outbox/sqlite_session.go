@@ -37,12 +37,18 @@ var (
 // The connection is never discarded after an error, since the database may be in memory.
 func (s *sqlite) transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
 	err := s.inReadTx(ctx, fn)
-	if !errors.Is(err, errNeedsLock) {
+	switch {
+	case errors.Is(err, errNeedsLockForTakeover):
+		return s.inWriteTx(ctx, s.beginTakeover, fn)
+	case errors.Is(err, errNeedsLock):
+		return s.inWriteTx(ctx, s.begin, fn)
+	default:
 		return err
 	}
+}
 
-	isTakeover := errors.Is(err, errNeedsLockForTakeover)
-	return s.inWriteTx(ctx, isTakeover, fn)
+func (s *sqlite) peekConn(ctx context.Context) (*sql.Conn, error) {
+	return s.pool.Conn(ctx)
 }
 
 // inReadTx runs fn in a transaction that's always rolled back. It retries while a writer is
@@ -67,9 +73,12 @@ func (s *sqlite) inReadTx(ctx context.Context, fn func(conn *sql.Conn) error) er
 	})
 }
 
-// inWriteTx runs fn with the write lock and commits. It queues for the lock along with the pool's
-// events, because a busy consumer would starve it if it only tried the lock from time to time.
-func (s *sqlite) inWriteTx(ctx context.Context, isTakeover bool, fn func(conn *sql.Conn) error) (err error) {
+// inWriteTx takes the write lock with begin, runs fn and commits. It queues for the lock along with
+// the pool's events, because a busy consumer would starve it if it only tried the lock from time to
+// time.
+func (s *sqlite) inWriteTx(
+	ctx context.Context, begin func(context.Context, *sql.Conn) error, fn func(conn *sql.Conn) error,
+) (err error) {
 	conn, err := conns.Acquire(ctx, s.writeQueue, s.pool.Conn)
 	if err != nil {
 		return err
@@ -86,13 +95,7 @@ func (s *sqlite) inWriteTx(ctx context.Context, isTakeover bool, fn func(conn *s
 	ctx, cancel := context.WithTimeout(ctx, maxLockWait)
 	defer cancel()
 
-	if isTakeover {
-		if err := s.letHolderFinish(ctx, conn); err != nil {
-			return err
-		}
-	}
-
-	if err := s.begin(ctx, conn); err != nil {
+	if err := begin(ctx, conn); err != nil {
 		return err
 	}
 	s.writeConn.Store(conn)
@@ -101,6 +104,14 @@ func (s *sqlite) inWriteTx(ctx context.Context, isTakeover bool, fn func(conn *s
 		return err
 	}
 	return s.commit(ctx, conn)
+}
+
+// beginTakeover is like begin, for a transaction that will replace an expired lease.
+func (s *sqlite) beginTakeover(ctx context.Context, conn *sql.Conn) error {
+	if err := s.letHolderFinish(ctx, conn); err != nil {
+		return err
+	}
+	return s.begin(ctx, conn)
 }
 
 // letHolderFinish waits until the write lock is free, then leaves it to others for a moment. The

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
@@ -22,32 +21,6 @@ const (
 	codeNoDefault = 1364
 )
 
-// shardKeyContextKey is the context key for an explicit shard key. OnShard sets it and shardKeyFrom
-// reads it. It can't be an argument because Watermill fixes the signature of Publish.
-type shardKeyContextKey struct{}
-
-// OnShard adds a shard key to a context from [InTx]. You need it only when you publish from outside
-// a handler in a sharded Vitess keyspace, since messages published by a handler use the event's
-// shard key. Pass the value that your transaction's rows are sharded by.
-//
-// Each message is stored on the same shard as its transaction, and a Vitess sequence keeps messages
-// in order, even across a shard split. Publishing needs that shard and the sequence to be
-// available. Forwarding pauses while any shard is down.
-func OnShard(ctx context.Context, key string) context.Context {
-	return context.WithValue(ctx, shardKeyContextKey{}, key)
-}
-
-// shardKeyFrom returns the shard key set by OnShard, or else that of the event being handled.
-func shardKeyFrom(ctx context.Context) (string, bool) {
-	if key, ok := ctx.Value(shardKeyContextKey{}).(string); ok {
-		return key, true
-	}
-
-	// Outside a handler, the event ID is empty and so has no shard key.
-	event, _ := idempotency.KeyFromContext(ctx)
-	return tables.ShardKeyOf(event.EventID)
-}
-
 // vitess is the [dialect] for MySQL behind vtgate, the Vitess proxy. Transactions aren't atomic
 // across shards, so the forwarder's statements run in autocommit mode, and begin, commit and
 // rollback only change and restore session settings.
@@ -58,19 +31,19 @@ type vitess struct {
 	isSharded bool
 }
 
-// detectVitess returns the Vitess dialect for m's table, or nil if db isn't connected to vtgate.
-func detectVitess(ctx context.Context, db *sql.DB, m mySQL) (*vitess, error) {
+// detectVitess returns the Vitess dialect for m's table, or false if db isn't connected to vtgate.
+func detectVitess(ctx context.Context, db *sql.DB, m mySQL) (vitess, bool, error) {
 	session, isVitess, err := tables.FindVitess(ctx, db)
 	if err != nil || !isVitess {
-		return nil, err
+		return vitess{}, false, err
 	}
 
 	isSharded, err := isKeyspaceSharded(ctx, db, m.schema)
 	if err != nil {
-		return nil, err
+		return vitess{}, false, err
 	}
 
-	return &vitess{mySQL: m, session: session, isSharded: isSharded}, nil
+	return vitess{mySQL: m, session: session, isSharded: isSharded}, true, nil
 }
 
 // isKeyspaceSharded reports whether a keyspace is sharded. schema is its quoted name, followed by a
@@ -137,12 +110,6 @@ func (vitess) locate(context.Context, querier) (location, error) {
 	return location{}, nil
 }
 
-// checkPrivileges does nothing. Vitess has a single privilege for all writes, which the dry run's
-// INSERT has already tested.
-func (vitess) checkPrivileges(context.Context, *sql.Tx) error {
-	return nil
-}
-
 func (vitess) begin(ctx context.Context, conn *sql.Conn) error {
 	return execute(ctx, conn, "set autocommit = 1, transaction_mode = 'multi'")
 }
@@ -189,7 +156,7 @@ func (v vitess) takeBatch(ctx context.Context, q querier) ([]storedMessage, erro
 	}
 	firstOffset := offsets[0]
 
-	hasLease, err := execAffected(ctx, q, v.expand(takeQuery, firstOffset, leaseDuration/time.Second))
+	hasLease, err := execAffected(ctx, q, v.expand(takeQuery, firstOffset, int(leaseDuration.Seconds())))
 	if err != nil || !hasLease {
 		return nil, err
 	}
@@ -238,4 +205,11 @@ func (v vitess) backlog(ctx context.Context, q querier) (backlogStats, error) {
 	var age sql.NullFloat64
 	err := q.QueryRowContext(ctx, v.expand(query)).Scan(&messages, &age)
 	return backlogStats{messages: messages, ageSeconds: age.Float64}, err
+}
+
+// isLeaseMissingFromVSchema reports whether err means that vtgate doesn't know the lease table.
+// That error has no number of its own, so only its text identifies it.
+func isLeaseMissingFromVSchema(err error) bool {
+	code, _ := drivers.MySQLCode(err)
+	return code == codeUnknownError && strings.HasSuffix(err.Error(), "_lease not found")
 }
