@@ -30,7 +30,7 @@ func (s *Store) OpenCalls(
 	ctx context.Context, name string, olderThan time.Duration, limit int,
 ) ([]idempotency.CallRecord, error) {
 	limit = max(limit, 0)
-	calls, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]idempotency.CallRecord, error) {
+	calls, err := gatherLists(ctx, s, func(ctx context.Context, shard Shard) ([]idempotency.CallRecord, error) {
 		return shard.OpenCalls(ctx, name, olderThan, limit)
 	})
 	return oldest(calls, func(c idempotency.CallRecord) time.Time { return c.BegunAt }, limit), err
@@ -38,8 +38,12 @@ func (s *Store) OpenCalls(
 
 // LookupCall implements [idempotency.Operator].
 func (s *Store) LookupCall(ctx context.Context, id idempotency.CallID) (*idempotency.CallRecord, error) {
-	shard, err := s.shardIfKnown(ctx, id.Key)
-	if err != nil || shard == nil {
+	if !s.hasShardFor(id.Key) {
+		return nil, nil
+	}
+
+	shard, err := s.shardFor(ctx, id.Key)
+	if err != nil {
 		return nil, err
 	}
 	return shard.LookupCall(ctx, id)

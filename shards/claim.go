@@ -29,7 +29,7 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 		return nil, nil, err
 	}
 
-	if slot.canRelease && m.isUnhealthy.Load() {
+	if slot.canRelease() && m.isUnhealthy.Load() {
 		slot.release()
 		if err := m.probe(ctx, c); err != nil {
 			return nil, nil, err
@@ -106,8 +106,7 @@ func (m *member) claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx
 // a shard is down lets the subscriber carry on with messages for other shards. The methods of the
 // zero value do nothing.
 type messageSlot struct {
-	canRelease bool
-	setNeeded  contract.SlotFunc
+	setNeeded contract.SlotFunc
 }
 
 // slotFrom returns the slot that a parallel subscriber has put in the message's context, or the
@@ -124,19 +123,23 @@ func slotFrom(ctx context.Context) messageSlot {
 	if !hasSlot || isNested {
 		return messageSlot{}
 	}
-	return messageSlot{canRelease: true, setNeeded: setNeeded}
+	return messageSlot{setNeeded: setNeeded}
+}
+
+func (s messageSlot) canRelease() bool {
+	return s.setNeeded != nil
 }
 
 // release lets the subscriber give the slot to another message.
 func (s messageSlot) release() {
-	if s.canRelease {
+	if s.canRelease() {
 		s.setNeeded(false)
 	}
 }
 
 // acquire blocks until the message has a slot, or the subscriber takes the message back.
 func (s messageSlot) acquire() {
-	if s.canRelease {
+	if s.canRelease() {
 		s.setNeeded(true)
 	}
 }

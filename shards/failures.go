@@ -27,15 +27,19 @@ func (s *Store) SaveFailure(ctx context.Context, e idempotency.FailedEvent) erro
 func (s *Store) Failed(ctx context.Context, eventID string, limit int) ([]idempotency.FailedEvent, error) {
 	// An event's ack may be waiting for this lookup, so don't let unrelated shards delay it.
 	if isRoutable(eventID) {
-		shard, err := s.shardIfKnown(ctx, eventID)
-		if err != nil || shard == nil {
+		if !s.hasShardFor(eventID) {
+			return nil, nil
+		}
+
+		shard, err := s.shardFor(ctx, eventID)
+		if err != nil {
 			return nil, err
 		}
 		return shard.Failed(ctx, eventID, limit)
 	}
 
 	limit = max(limit, 0)
-	events, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]idempotency.FailedEvent, error) {
+	events, err := gatherLists(ctx, s, func(ctx context.Context, shard Shard) ([]idempotency.FailedEvent, error) {
 		return shard.Failed(ctx, eventID, limit)
 	})
 
@@ -54,17 +58,16 @@ func (s *Store) ForgetFailure(ctx context.Context, key idempotency.Key) (existed
 		return shard.ForgetFailure(ctx, key)
 	}
 
-	found, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]bool, error) {
-		existed, err := shard.ForgetFailure(ctx, key)
-		return []bool{existed}, err
+	found, err := gather(ctx, s, func(ctx context.Context, shard Shard) (bool, error) {
+		return shard.ForgetFailure(ctx, key)
 	})
 	return slices.Contains(found, true), err
 }
 
 // saveAnywhere tries the shards in order until one of them has saved the failure.
 func (s *Store) saveAnywhere(ctx context.Context, e idempotency.FailedEvent) error {
-	save := func(ctx context.Context, shard Shard) ([]struct{}, error) {
-		return nil, shard.SaveFailure(ctx, e)
+	save := func(ctx context.Context, shard Shard) (noResult, error) {
+		return noResult{}, shard.SaveFailure(ctx, e)
 	}
 
 	var errs error

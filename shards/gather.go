@@ -9,107 +9,87 @@ import (
 	"time"
 )
 
-// A page of the web UI or a metrics scrape makes several requests in a row. To keep an unresponsive
-// shard from stalling each of them, a shard that has timed out gets only reducedTimeout for the
-// next reducedTimeoutPeriod.
-const (
-	reducedTimeout       = 250 * time.Millisecond
-	reducedTimeoutPeriod = 5 * time.Second
-)
+// request is an operation on one shard.
+type request[T any] func(ctx context.Context, shard Shard) (T, error)
 
-// request is an operation on one shard. It returns a slice so that the results from several shards
-// can be concatenated. Requests without results use struct{} for T.
-type request[T any] func(ctx context.Context, shard Shard) ([]T, error)
+// noResult is the result of a [request] that only succeeds or fails.
+type noResult struct{}
 
-// gather runs the request on all shards concurrently. If some of them fail or time out, it returns
-// the results of the others along with the error.
+// gather runs the request on all shards concurrently, and returns one result per shard even if some
+// of them fail. The result of a shard that times out or can't be opened is the zero value.
 func gather[T any](ctx context.Context, s *Store, req request[T]) ([]T, error) {
-	return fanOut(s, func(m *member) ([]T, error) {
+	return fanOut(s, func(m *member) (T, error) {
 		return runWithTimeout(ctx, m, req)
 	})
 }
 
-// fanOut calls do for all shards concurrently, and combines the results and errors in the order of
+// gatherLists is like [gather], but concatenates the lists that the shards return.
+func gatherLists[T any](ctx context.Context, s *Store, req request[[]T]) ([]T, error) {
+	lists, err := gather(ctx, s, req)
+	return slices.Concat(lists...), err
+}
+
+// fanOut calls do for all shards concurrently, and returns the results and errors in the order of
 // the shards' names.
-func fanOut[T any](s *Store, do func(m *member) ([]T, error)) ([]T, error) {
-	results := make([][]T, len(s.names))
+func fanOut[T any](s *Store, do func(m *member) (T, error)) ([]T, error) {
+	results := make([]T, len(s.names))
 	errs := make([]error, len(s.names))
 
 	var wg sync.WaitGroup
 	for i, name := range s.names {
 		wg.Go(func() {
 			m := s.members[name]
-			values, err := do(m)
-			results[i] = values
+			value, err := do(m)
+			results[i] = value
 			errs[i] = m.wrapError(err)
 		})
 	}
 	wg.Wait()
 
-	return slices.Concat(results...), errors.Join(errs...)
+	return results, errors.Join(errs...)
 }
 
 // runWithTimeout runs the request on one shard, and stops waiting for it after
 // [member.requestTimeout].
-func runWithTimeout[T any](ctx context.Context, m *member, req request[T]) ([]T, error) {
+func runWithTimeout[T any](ctx context.Context, m *member, req request[T]) (T, error) {
 	timeout := m.requestTimeout(ctx)
 	requestCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	type result struct {
-		values []T
-		err    error
+		value T
+		err   error
 	}
 
 	// The request needs its own goroutine, because some drivers ignore the context while they
 	// connect.
 	done := make(chan result, 1)
 	go func() {
-		values, err := runRequest(requestCtx, m, req)
-		done <- result{values: values, err: err}
+		value, err := runRequest(requestCtx, m, req)
+		done <- result{value: value, err: err}
 	}()
 
 	select {
 	case res := <-done:
 		wasInterrupted := res.err != nil && requestCtx.Err() != nil
 		if !wasInterrupted {
-			return res.values, res.err
+			return res.value, res.err
 		}
 	case <-requestCtx.Done():
 	}
 
+	var zero T
 	if err := ctx.Err(); err != nil {
-		return nil, err
+		return zero, err
 	}
 
-	// Missing the reduced timeout doesn't count, so the shard eventually gets the full timeout
-	// again.
-	if timeout > reducedTimeout {
-		now := time.Now()
-		m.timedOutAt.Store(&now)
-	}
-	return nil, fmt.Errorf("no answer; check its database: %w", requestCtx.Err())
-}
-
-// requestTimeout returns how long to wait for the shard to respond.
-func (m *member) requestTimeout(ctx context.Context) time.Duration {
-	timeout := shardTimeout
-
-	// Leave the caller a quarter of its time to use the results from the other shards.
-	if deadline, ok := ctx.Deadline(); ok {
-		timeout = min(timeout, time.Until(deadline)/4*3)
-	}
-
-	timedOutAt := m.timedOutAt.Load()
-	if timedOutAt != nil && time.Since(*timedOutAt) < reducedTimeoutPeriod {
-		timeout = min(timeout, reducedTimeout)
-	}
-	return timeout
+	m.recordTimeout(timeout)
+	return zero, fmt.Errorf("no answer; check its database: %w", requestCtx.Err())
 }
 
 // runRequest opens the shard if necessary and runs the request. It turns a panic into an error,
 // because requests run on their own goroutines, where the store's caller couldn't recover it.
-func runRequest[T any](ctx context.Context, m *member, req request[T]) (_ []T, err error) {
+func runRequest[T any](ctx context.Context, m *member, req request[T]) (_ T, err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("panic: %v", r)
@@ -118,7 +98,8 @@ func runRequest[T any](ctx context.Context, m *member, req request[T]) (_ []T, e
 
 	shard, err := m.get(ctx)
 	if err != nil {
-		return nil, err
+		var zero T
+		return zero, err
 	}
 	return req(ctx, shard)
 }

@@ -13,6 +13,14 @@ import (
 // unresponsive shard.
 const shardTimeout = 30 * time.Second
 
+// A page of the web UI or a metrics scrape makes several requests in a row. To keep an unresponsive
+// shard from stalling each of them, a shard that has timed out gets only reducedTimeout for the
+// next reducedTimeoutPeriod.
+const (
+	reducedTimeout       = 250 * time.Millisecond
+	reducedTimeoutPeriod = 5 * time.Second
+)
+
 // member is one of a [Store]'s shards, which may not be open yet, together with what the store
 // knows about its health.
 type member struct {
@@ -81,6 +89,31 @@ func (m *member) identity() string {
 
 	shard := *m.shard.Load()
 	return shard.Identity()
+}
+
+// requestTimeout returns how long to wait for the shard to respond.
+func (m *member) requestTimeout(ctx context.Context) time.Duration {
+	timeout := shardTimeout
+
+	// Leave the caller a quarter of its time to use the results from the other shards.
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline)/4*3)
+	}
+
+	timedOutAt := m.timedOutAt.Load()
+	if timedOutAt != nil && time.Since(*timedOutAt) < reducedTimeoutPeriod {
+		timeout = min(timeout, reducedTimeout)
+	}
+	return timeout
+}
+
+// recordTimeout notes that the shard didn't respond within timeout. Missing the reduced timeout
+// doesn't count, so the shard eventually gets the full timeout again.
+func (m *member) recordTimeout(timeout time.Duration) {
+	if timeout > reducedTimeout {
+		now := time.Now()
+		m.timedOutAt.Store(&now)
+	}
 }
 
 // wrapError adds the shard's name to err. It returns nil if err is nil.

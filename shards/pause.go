@@ -14,8 +14,8 @@ import (
 // claimEverywhere commits the claim on every shard. No transaction can span shards, so it returns a
 // record instead, as if the claim had already existed.
 func (s *Store) claimEverywhere(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
-	_, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]struct{}, error) {
-		return nil, stores.Commit(ctx, shard, c)
+	_, err := gather(ctx, s, func(ctx context.Context, shard Shard) (noResult, error) {
+		return noResult{}, stores.Commit(ctx, shard, c)
 	})
 	if err != nil {
 		return nil, nil, err
@@ -26,29 +26,34 @@ func (s *Store) claimEverywhere(ctx context.Context, c idempotency.Claim) (idemp
 // lookupAnywhere returns the claim from the first shard that has it, and fails only if no shard
 // responds. It doesn't open any shards unless all of them are still closed.
 func (s *Store) lookupAnywhere(ctx context.Context, key idempotency.Key) (*idempotency.Record, error) {
-	// Each shard that responds contributes one element, which is nil if it doesn't have the claim.
-	lookup := func(ctx context.Context, shard Shard) ([]*idempotency.Record, error) {
+	type response struct {
+		ok     bool
+		record *idempotency.Record
+	}
+	lookup := func(ctx context.Context, shard Shard) (response, error) {
 		record, err := shard.Lookup(ctx, key)
 		if err != nil {
-			return nil, err
+			return response{}, err
 		}
-		return []*idempotency.Record{record}, nil
+		return response{ok: true, record: record}, nil
 	}
 
 	isAnyOpen := slices.ContainsFunc(s.names, func(name string) bool { return s.members[name].isOpen() })
-	records, err := fanOut(s, func(m *member) ([]*idempotency.Record, error) {
+	responses, err := fanOut(s, func(m *member) (response, error) {
 		if isAnyOpen && !m.isOpen() {
-			return nil, nil
+			return response{}, nil
 		}
 		return runWithTimeout(ctx, m, lookup)
 	})
-	if len(records) == 0 {
+
+	responses = slices.DeleteFunc(responses, func(r response) bool { return !r.ok })
+	if len(responses) == 0 {
 		return nil, err
 	}
 
-	for _, record := range records {
-		if record != nil {
-			return record, nil
+	for _, r := range responses {
+		if r.record != nil {
+			return r.record, nil
 		}
 	}
 	return nil, nil
@@ -56,9 +61,8 @@ func (s *Store) lookupAnywhere(ctx context.Context, key idempotency.Key) (*idemp
 
 // forgetEverywhere deletes the claim from every shard, and reports whether any of them had it.
 func (s *Store) forgetEverywhere(ctx context.Context, key idempotency.Key) (existed bool, err error) {
-	found, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]bool, error) {
-		existed, err := shard.Forget(ctx, key)
-		return []bool{existed}, err
+	found, err := gather(ctx, s, func(ctx context.Context, shard Shard) (bool, error) {
+		return shard.Forget(ctx, key)
 	})
 	return slices.Contains(found, true), err
 }

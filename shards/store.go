@@ -142,12 +142,12 @@ func (s *Store) DeleteProduced(ctx context.Context, keys []idempotency.Key) erro
 		keysByShard[m] = append(keysByShard[m], key)
 	}
 
-	_, err := fanOut(s, func(m *member) ([]struct{}, error) {
+	_, err := fanOut(s, func(m *member) (noResult, error) {
 		if len(keysByShard[m]) == 0 {
-			return nil, nil
+			return noResult{}, nil
 		}
-		return runWithTimeout(ctx, m, func(ctx context.Context, shard Shard) ([]struct{}, error) {
-			return nil, shard.DeleteProduced(ctx, keysByShard[m])
+		return runWithTimeout(ctx, m, func(ctx context.Context, shard Shard) (noResult, error) {
+			return noResult{}, shard.DeleteProduced(ctx, keysByShard[m])
 		})
 	})
 	return errors.Join(unknownShardErr, err)
@@ -158,13 +158,10 @@ func (s *Store) shardFor(ctx context.Context, id string) (Shard, error) {
 	return s.Shard(ctx, s.nameOf(id))
 }
 
-// shardIfKnown is like [Store.shardFor], but returns nil without an error if the ID maps to an
-// unknown shard, so that looking up such an ID simply finds nothing.
-func (s *Store) shardIfKnown(ctx context.Context, id string) (Shard, error) {
-	if s.members[s.nameOf(id)] == nil {
-		return nil, nil
-	}
-	return s.shardFor(ctx, id)
+// hasShardFor reports whether an event ID or an operation key maps to a known shard. Lookups check
+// this first, so that any other ID simply finds nothing instead of causing an error.
+func (s *Store) hasShardFor(id string) bool {
+	return s.members[s.nameOf(id)] != nil
 }
 
 func (s *Store) member(name string) (*member, error) {
