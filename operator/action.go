@@ -6,26 +6,47 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
-// actions maps each action's name to its definition. The name is the CLI command and the web UI's
-// "do" parameter, and is stored in the audit log.
+// An action's name is its CLI command and the web UI's "do" parameter, and is stored in the audit
+// log.
+const (
+	correctName            = "correct"
+	discardUnpublishedName = "discard"
+	discardGroupName       = "discard-group"
+	discardKeyName         = "discard-key"
+	discardOutboxName      = "discard-outbox"
+	discardParkedName      = "discard-parked"
+	dismissName            = "dismiss"
+	dismissGroupName       = "dismiss-group"
+	executedName           = "executed"
+	forgetName             = "forget"
+	notExecutedName        = "not-executed"
+	pauseName              = "pause"
+	resumeName             = "resume"
+	retryName              = "retry"
+	retryAllName           = "retry-all"
+	retryGroupName         = "retry-group"
+	skipName               = "skip"
+)
+
+// actions maps each action's name to its definition.
 var actions = map[string]action{
-	"correct":        correctAction,
-	"discard":        discardUnpublishedAction,
-	"discard-group":  discardGroupAction,
-	"discard-key":    discardKeyAction,
-	"discard-outbox": discardOutboxAction,
-	"discard-parked": discardParkedAction,
-	"dismiss":        dismissAction,
-	"dismiss-group":  dismissGroupAction,
-	"executed":       executedAction,
-	"forget":         forgetAction,
-	"not-executed":   notExecutedAction,
-	"pause":          pauseAction,
-	"resume":         resumeAction,
-	"retry":          retryAction,
-	"retry-all":      retryAllAction,
-	"retry-group":    retryGroupAction,
-	"skip":           skipAction,
+	correctName:            correctAction,
+	discardUnpublishedName: discardUnpublishedAction,
+	discardGroupName:       discardGroupAction,
+	discardKeyName:         discardKeyAction,
+	discardOutboxName:      discardOutboxAction,
+	discardParkedName:      discardParkedAction,
+	dismissName:            dismissAction,
+	dismissGroupName:       dismissGroupAction,
+	executedName:           executedAction,
+	forgetName:             forgetAction,
+	notExecutedName:        notExecutedAction,
+	pauseName:              pauseAction,
+	resumeName:             resumeAction,
+	retryName:              retryAction,
+	retryAllName:           retryAllAction,
+	retryGroupName:         retryGroupAction,
+	skipName:               skipAction,
 }
 
 // action defines one kind of [change]: how to present it, how to load its target, and how to apply
@@ -59,7 +80,7 @@ type action struct {
 
 	kind targetKind
 
-	// prepare loads the change's target. If there is none, it leaves the target unset or returns
+	// prepare loads the change's target. If there is none, it returns
 	// [errNothingToChange]. It may also reword the prompt, add a caution, or refuse with an error
 	// that wraps [errRefused].
 	prepare func(ctx context.Context, store Store, c *change) error

@@ -24,7 +24,7 @@ var forgetAction = action{
 	argsHelp:    "a subscriber ID and the whole event ID of a processed event",
 
 	kind:    kindEvent,
-	prepare: prepareClaim,
+	prepare: prepareForget,
 	apply:   audited(applyForget),
 }
 
@@ -45,14 +45,12 @@ var discardUnpublishedAction = action{
 	apply:   audited(applyDiscardUnpublished),
 }
 
-func prepareClaim(ctx context.Context, store Store, c *change) error {
-	record, err := store.Lookup(ctx, c.claimKey())
-	if err != nil {
+func prepareForget(ctx context.Context, store Store, c *change) error {
+	if err := prepareClaim(ctx, store, c); err != nil {
 		return err
 	}
-	c.Record = record
 
-	if parking.IsDiscarded(record) {
+	if parking.IsDiscarded(c.Record) {
 		c.Consequence = "The event was discarded or skipped, so the handler has written nothing for it. " +
 			"A call that it has made is not repeated. " +
 			"The next delivery runs the handler, after the events that have come since."
@@ -68,7 +66,7 @@ func prepareDiscardUnpublished(ctx context.Context, store Store, c *change) erro
 	if err := prepareClaim(ctx, store, c); err != nil {
 		return err
 	}
-	if c.Record == nil || len(c.Record.Produced) == 0 {
+	if len(c.Record.Produced) == 0 {
 		return errNothingToChange
 	}
 	return nil
@@ -79,4 +77,17 @@ func applyDiscardUnpublished(ctx context.Context, store Store, c *change) (bool,
 		return false, err
 	}
 	return true, nil
+}
+
+func prepareClaim(ctx context.Context, store Store, c *change) error {
+	record, err := store.Lookup(ctx, c.claimKey())
+	if err != nil {
+		return err
+	}
+	if record == nil {
+		return errNothingToChange
+	}
+
+	c.Record = record
+	return nil
 }

@@ -18,7 +18,7 @@ var discardParkedAction = action{
 	successText: "The event was discarded.",
 	auditPhrase: "discarded the event",
 	argsHelp:    parkedOrGroupArgs,
-	groupAction: "discard-group",
+	groupAction: discardGroupName,
 
 	kind:    kindParked,
 	prepare: prepareParkedEvent,
@@ -75,14 +75,11 @@ func prepareDiscardKey(ctx context.Context, store Store, c *change) error {
 	if err := prepareParkedEvent(ctx, store, c); err != nil {
 		return err
 	}
-	if c.Parked == nil {
-		return errNothingToChange
-	}
 
 	return withParking(store, func(table *parking.Table) error {
 		queue, err := readKeyQueue(ctx, table, c.Parked)
 		c.keyQueue = queue
-		c.Question = "Discard this event and the " + display.Amount(queue.countBehind()) + " behind it?"
+		c.Question = "Discard this event and the " + display.Count(queue.countBehind()) + " behind it?"
 		return err
 	})
 }

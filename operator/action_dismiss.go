@@ -16,7 +16,7 @@ var dismissAction = action{
 	auditPhrase: "took the event off the list",
 	argsHelp: "a subscriber ID and the event ID or group of a failed event; " +
 		"a parked event leaves the list when its retry succeeds",
-	groupAction: "dismiss-group",
+	groupAction: dismissGroupName,
 
 	kind:    kindEvent,
 	prepare: prepareDismiss,
@@ -48,8 +48,11 @@ func prepareDismiss(ctx context.Context, store Store, c *change) error {
 			c.Failure = &f
 		}
 	}
+	if c.Failure == nil {
+		return errNothingToChange
+	}
 
-	if c.Failure != nil && c.Failure.IsOverflow() {
+	if c.Failure.IsOverflow() {
 		c.Question = "Have you checked the dead-letter queue?"
 		c.Consequence = "This note is the page's only trace of the dropped events."
 	}
@@ -65,6 +68,10 @@ func prepareDismissGroup(ctx context.Context, store Store, c *change) error {
 	if err != nil {
 		return err
 	}
+	if len(group) == 0 {
+		return errNothingToChange
+	}
+
 	c.FailedGroup = group
 	return nil
 }

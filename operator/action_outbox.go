@@ -35,6 +35,10 @@ func prepareDiscardOutbox(ctx context.Context, store Store, c *change) error {
 	if err != nil {
 		return err
 	}
+	if msg == nil {
+		return errNothingToChange
+	}
+
 	c.OutboxMessage = msg
 	return nil
 }

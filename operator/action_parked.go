@@ -9,7 +9,7 @@ import (
 // prepareParkedEvent loads the parked event whose number is in the request, provided that it
 // belongs to the requested handler. Every action on a single parked event starts with it.
 func prepareParkedEvent(ctx context.Context, store Store, c *change) error {
-	return withParking(store, func(table *parking.Table) error {
+	err := withParking(store, func(table *parking.Table) error {
 		event, err := findParked(ctx, table, parseNumber(c.ID))
 		if event == nil || !event.belongsTo(c.Owner) {
 			return err
@@ -18,6 +18,13 @@ func prepareParkedEvent(ctx context.Context, store Store, c *change) error {
 		c.Parked = event
 		return event.loadNeighbors(ctx, table)
 	})
+	if err != nil {
+		return err
+	}
+	if c.Parked == nil {
+		return errNothingToChange
+	}
+	return nil
 }
 
 // prepareParkedGroup loads a group of parked events. If the user named the handler by its
@@ -26,8 +33,11 @@ func prepareParkedGroup(ctx context.Context, store Store, c *change) error {
 	group, err := queryParking(store, func(table *parking.Table) (*parkedGroup, error) {
 		return findParkedGroup(ctx, store, table, c.Owner, c.ID)
 	})
-	if err != nil || group == nil {
+	if err != nil {
 		return err
+	}
+	if group == nil {
+		return errNothingToChange
 	}
 
 	c.ParkedGroup = group

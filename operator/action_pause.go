@@ -28,7 +28,7 @@ var pauseAction = action{
 	argsHelp:    "a subscriber ID",
 	undo: &undoHint{
 		notice:  "The pause is stored, but it only affects a handler with exactly this subscriber ID.",
-		command: "resume",
+		command: resumeName,
 		button:  "Resume",
 	},
 
@@ -61,7 +61,7 @@ func preparePause(ctx context.Context, store Store, c *change) error {
 	}
 
 	c.isHandler = true
-	c.checkSpelling(ctx, store)
+	c.warnIfUnknownHandler(ctx, store)
 	return nil
 }
 
@@ -82,21 +82,23 @@ func applyPause(ctx context.Context, store Store, c *change) (bool, error) {
 func prepareResume(ctx context.Context, store Store, c *change) error {
 	// If a shard is down, the other shards' statistics are returned along with the error. The error
 	// matters only if they don't mention the handler.
-	stats, err := store.Stats(ctx)
-	isComplete := err == nil
+	stats, statsErr := store.Stats(ctx)
 
 	pausedAt := statsOf(stats, pause.Prefix+c.Owner).Oldest
 	isPaused := !pausedAt.IsZero()
 	hasClaims := statsOf(stats, c.Owner).Claims > 0
 	if !isPaused && !hasClaims {
-		return err
+		if statsErr != nil {
+			return statsErr
+		}
+		return errNothingToChange
 	}
 
 	c.isHandler = true
 	c.pausedAt = pausedAt
 	if isPaused {
 		c.Caution = pauseHistory(ctx, store, c.Owner, pausedAt)
-	} else if isComplete {
+	} else if statsErr == nil {
 		c.Caution = "This handler is not paused, so it may have been running."
 	}
 	return nil
@@ -112,7 +114,7 @@ func pauseHistory(ctx context.Context, store Store, subscriberID string, pausedA
 	records, _ := listChanges(ctx, store, subscriberID, maxItems)
 
 	relevant := filter(records, func(record audit.Change) bool {
-		reliesOnPause := record.Action == "pause" || record.Action == forgetSinceName
+		reliesOnPause := record.Action == pauseName || record.Action == forgetSinceName
 		return reliesOnPause && !record.ChangedAt.Before(pausedAt)
 	})
 	slices.Reverse(relevant)
@@ -130,11 +132,15 @@ func applyResume(ctx context.Context, store Store, c *change) (bool, error) {
 		return false, err
 	}
 
-	// An instance that died during the pause has left its "still running" marker behind.
+	return true, deleteRunningMarkers(ctx, store, c.Owner)
+}
+
+// deleteRunningMarkers removes the "still running" markers of instances that died during a pause.
+func deleteRunningMarkers(ctx context.Context, store Store, subscriberID string) error {
 	deleteMarkers := func(ctx context.Context, db stores.Database) ([]struct{}, error) {
-		_, err := db.Queries.ForgetSince(ctx, pause.RunningPrefix+c.Owner, time.Unix(0, 0))
+		_, err := db.Queries.ForgetSince(ctx, pause.RunningPrefix+subscriberID, time.Unix(0, 0))
 		return nil, err
 	}
 	_, err := stores.Gather(ctx, store, allShards, deleteMarkers)
-	return true, err
+	return err
 }

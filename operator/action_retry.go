@@ -15,7 +15,7 @@ var retryAction = action{
 	successText: "The retry was requested.",
 	auditPhrase: "retried the event",
 	argsHelp:    parkedOrGroupArgs,
-	groupAction: "retry-group",
+	groupAction: retryGroupName,
 
 	kind:    kindParked,
 	prepare: prepareRetry,
@@ -57,7 +57,7 @@ func prepareRetry(ctx context.Context, store Store, c *change) error {
 		return err
 	}
 
-	if c.Parked != nil && !c.Parked.MayRetry() {
+	if !c.Parked.MayRetry() {
 		return fmt.Errorf("%w: the event waits behind an earlier one with the same ordering key; "+
 			"fix and retry that one", errRefused)
 	}
@@ -81,22 +81,19 @@ func applyRetryGroup(ctx context.Context, store Store, c *change) (bool, error) 
 }
 
 func prepareRetryAll(ctx context.Context, store Store, c *change) error {
-	return withParking(store, func(table *parking.Table) error {
-		name, err := resolveParkingName(ctx, table, c.Owner)
-		if err != nil {
-			return err
-		}
-		c.Owner = name
-
-		allStats, err := table.Stats(ctx)
-		for _, stats := range allStats {
-			if stats.Name == name && stats.Events > 0 {
-				c.Parking = &stats
-				break
-			}
-		}
-		return err
+	stats, err := queryParking(store, func(table *parking.Table) (parking.Stats, error) {
+		return findParkingStats(ctx, table, c.Owner)
 	})
+	if err != nil {
+		return err
+	}
+	if stats.Events <= 0 {
+		return errNothingToChange
+	}
+
+	c.Parking = &stats
+	c.Owner = stats.Name
+	return nil
 }
 
 func applyRetryAll(ctx context.Context, store Store, c *change) (bool, error) {
@@ -126,7 +123,7 @@ func (c *change) recordRetryStart(ctx context.Context, store Store) error {
 		return err
 	}
 
-	c.execution.retryStartedAt = progress.Now
+	c.execution.retryStartMicros = progress.Now
 	return nil
 }
 
@@ -136,13 +133,13 @@ func (c *change) startedSingleRetry() bool {
 	if c.Correction != nil {
 		return c.Parked.MayRetry()
 	}
-	return c.ActionName == "retry"
+	return c.ActionName == retryName
 }
 
 // startedBulkRetry reports whether an executed change scheduled a retry of a group, or of all a
 // handler's events.
 func (c *change) startedBulkRetry() bool {
-	return c.execution.retryStartedAt != 0
+	return c.execution.retryStartMicros != 0
 }
 
 // areRetriesPaused reports whether the handler that parks its events under parkingName is paused.

@@ -42,7 +42,7 @@ var skipAction = action{
 	argsHelp:    "a subscriber ID and a whole event ID",
 	undo: &undoHint{
 		notice:  "The skip is stored, but it only takes effect if the subscriber ID and the event ID match exactly.",
-		command: "forget",
+		command: forgetName,
 		button:  "Process again",
 	},
 
@@ -65,7 +65,7 @@ func prepareSkip(ctx context.Context, store Store, c *change) error {
 	}
 
 	c.mayBeMistyped = hasStrayWhitespace(c.ID)
-	c.checkSpelling(ctx, store)
+	c.warnIfUnknownHandler(ctx, store)
 
 	if err := prepareSkipOfParked(ctx, store, c); err != nil {
 		return err
@@ -169,10 +169,13 @@ func claimAsSkipped(ctx context.Context, store Store, c *change) (bool, error) {
 		return false, errCannotClaim
 	}
 
-	// Without an error, a nil transaction means that somebody else has claimed the event.
 	tx, _, err := claimer.Claim(ctx, idempotency.Claim{Key: c.claimKey(), Topic: parked.DiscardedPrefix})
-	if tx == nil {
+	if err != nil {
 		return false, err
+	}
+	if tx == nil {
+		// Somebody else has claimed the event.
+		return false, nil
 	}
 
 	// Finish even if the user disconnects. An interrupted commit might succeed without getting an

@@ -9,7 +9,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
-const otherRequestRepair = "If the request changed by mistake, make the handler send the saved request again. " +
+const changedRequestAdvice = "If the request changed by mistake, make the handler send the saved request again. " +
 	"If it changed on purpose, as when a fix corrects an amount, make up the difference at the other service " +
 	"and update the saved request, as " +
 	"https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/replay.md describes. " +
@@ -50,12 +50,12 @@ func (c call) advice(errorText string) string {
 
 	case strings.Contains(errorText, fault.OtherRequestText) && isAnswered:
 		return "The call " + id + " was already made with a different request, and changing its answer won't help. " +
-			"Look up the call to see the saved request. " + otherRequestRepair
+			"Look up the call to see the saved request. " + changedRequestAdvice
 
 	case strings.Contains(errorText, fault.OtherRequestText):
 		return "The call " + id + " was begun with a different request and has no answer, so ask the other service. " +
 			"If the call was not executed, marking it as not executed lets the new request through. " +
-			"If it was executed, enter its answer, but the requests must also match. " + otherRequestRepair
+			"If it was executed, enter its answer, but the requests must also match. " + changedRequestAdvice
 
 	case strings.Contains(errorText, fault.UnusedAnswerText), strings.Contains(errorText, fault.ChangingKeyText):
 		return "The handler doesn't ask for the call " + id + " each time it runs. " +

@@ -90,8 +90,8 @@ type execution struct {
 	// an error.
 	events int64
 
-	// retryStartedAt is the database's time just before a bulk retry.
-	retryStartedAt int64
+	// retryStartMicros is the database's time just before a bulk retry.
+	retryStartMicros int64
 }
 
 // confirmation is a user's go-ahead for a change.
@@ -123,10 +123,6 @@ func prepareChange(ctx context.Context, store Store, req changeRequest) (*change
 	})
 	if err != nil {
 		return nil, err
-	}
-
-	if !c.hasTarget() {
-		return nil, errNothingToChange
 	}
 	return c, nil
 }
@@ -180,18 +176,6 @@ func (c *change) checkConfirmation(confirmed confirmation) error {
 
 	if problem := c.AnswerProblem(); problem != "" && !confirmed.acceptsUnusualAnswer {
 		return fmt.Errorf("%w %s; correct it, or confirm the question", errBadAnswer, problem)
-	}
-	return nil
-}
-
-// checkToken accepts an outdated token for the right group, because the action then leaves the
-// newer events alone.
-func (c *change) checkToken(token string) error {
-	if token == "" {
-		return errStale
-	}
-	if !isSameGroup(token, c.Version()) {
-		return fmt.Errorf("%w: the token is not from this group or ordering key; look at it again", errRefused)
 	}
 	return nil
 }

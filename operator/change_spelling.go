@@ -11,10 +11,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 )
 
-// checkSpelling sets a caution if the database has no trace of a handler with the change's
+// warnIfUnknownHandler sets a caution if the database has no trace of a handler with the change's
 // subscriber ID. It never refuses the change, because a typo looks the same as a new handler, or
 // one whose first event hangs.
-func (c *change) checkSpelling(ctx context.Context, store Store) {
+func (c *change) warnIfUnknownHandler(ctx context.Context, store Store) {
 	// If a shard is down, the other shards' statistics are returned along with the error.
 	stats, err := store.Stats(ctx)
 	similar := similarSubscribers(ctx, store, stats, c.Owner)
@@ -23,20 +23,23 @@ func (c *change) checkSpelling(ctx context.Context, store Store) {
 	}
 
 	c.mayBeMistyped = true
-	c.Caution = "Caution: this subscriber ID has processed no event so far, so it is either new or mistyped. " +
-		"Check its spelling, including the prefix."
 	if err != nil {
 		c.Caution = "The known subscriber IDs could not be read, so check the spelling of this one yourself."
+	} else {
+		c.Caution = "Caution: this subscriber ID has processed no event so far, so it is either new or mistyped. " +
+			"Check its spelling, including the prefix."
 	}
-	if len(similar) == 0 {
-		return
+	if len(similar) > 0 {
+		c.Caution += " " + similarIDsHint(similar)
 	}
+}
 
+func similarIDsHint(similar []string) string {
 	var quoted []string
 	for _, id := range firstPage(similar) {
 		quoted = append(quoted, strconv.Quote(id))
 	}
-	c.Caution += fmt.Sprintf(" It is similar to %s, but a similar ID can belong to a different handler, "+
+	return fmt.Sprintf("It is similar to %s, but a similar ID can belong to a different handler, "+
 		"so go by the ID in your service's code or log.", strings.Join(quoted, " and "))
 }
 

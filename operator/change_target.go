@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -37,19 +36,6 @@ type target struct {
 
 	// pausedAt is the start of the pause that a resume would end.
 	pausedAt time.Time
-}
-
-func (t *target) hasTarget() bool {
-	return t.Record != nil ||
-		t.Failure != nil ||
-		t.Call != nil ||
-		t.Parked != nil ||
-		t.ParkedGroup != nil ||
-		len(t.FailedGroup) > 0 ||
-		t.Parking != nil ||
-		t.OutboxMessage != nil ||
-		t.IsSkip ||
-		t.isHandler
 }
 
 // Version identifies the target's current state, like an ETag. For a set of events, it's a token
@@ -91,25 +77,4 @@ func digest(data []byte) string {
 
 	sum := sha256.Sum256(data)
 	return hex.EncodeToString(sum[:digestBytes])
-}
-
-// isSameGroup reports whether two tokens differ at most in their cutoff. Every token has the form
-// "name.cutoff.group", where the cutoff excludes the events that joined the group after the token
-// was issued.
-func isSameGroup(a, b string) bool {
-	partsA := strings.Split(a, ".")
-	partsB := strings.Split(b, ".")
-	if len(partsA) != len(partsB) {
-		return false
-	}
-
-	last := len(partsA) - 1
-	return partsA[0] == partsB[0] && partsA[last] == partsB[last]
-}
-
-// tokenCutoff returns the middle part of a token.
-func tokenCutoff(token string) string {
-	_, afterName, _ := strings.Cut(token, ".")
-	cutoff, _, _ := strings.Cut(afterName, ".")
-	return cutoff
 }

@@ -72,7 +72,7 @@ func claimCount(claims int64) string {
 	const smallestEstimate = 1000
 
 	if claims < smallestEstimate {
-		return display.Amount(claims)
+		return display.Count(claims)
 	}
-	return "~" + display.Amount(claims)
+	return "~" + display.Count(claims)
 }

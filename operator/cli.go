@@ -120,13 +120,11 @@ func (c *cli) dispatchChange(ctx context.Context, command string, args []string)
 		return err
 	}
 
-	if command == "forget" && c.flags.hasSince && len(args) == 1 {
+	if command == forgetName && c.flags.hasSince && len(args) == 1 {
 		return c.runForgetSince(ctx, req.Owner)
 	}
 	if c.flags.since != "" {
-		return fmt.Errorf("%w: --since is for all events of a handler, "+
-			"so it works only with forget and without an event ID. "+
-			"For one event, leave it out. Otherwise, %s", errRefused, quoteTimeHint)
+		return errMisplacedSince
 	}
 
 	if !isAction || len(args) != argCount(command, act) {
@@ -134,9 +132,9 @@ func (c *cli) dispatchChange(ctx context.Context, command string, args []string)
 	}
 
 	switch command {
-	case "pause":
+	case pauseName:
 		return c.runPause(ctx, req)
-	case "correct":
+	case correctName:
 		path := argAt(args, 2)
 		return c.runCorrect(ctx, req, path)
 	default:
@@ -152,7 +150,7 @@ func argCount(command string, act action) int {
 	if act.needsID() {
 		count++
 	}
-	if act.NeedsAnswer || command == "correct" {
+	if act.NeedsAnswer || command == correctName {
 		count++
 	}
 	return count

@@ -38,7 +38,7 @@ func (c *cli) runExport(ctx context.Context, nameOrID, groupID string) error {
 	}
 
 	err := e.writeEvents(ctx)
-	if err != nil && !e.meansParkingIsUnused(err) {
+	if err != nil && !e.isCompleteDespite(err) {
 		if isParkingForbidden(err) {
 			return fmt.Errorf("the list is incomplete: %w", err)
 		}
@@ -166,9 +166,9 @@ func (e *exporter) isEmpty() bool {
 	return !e.wroteFailed && !e.wroteParked
 }
 
-// meansParkingIsUnused reports whether err only shows that the service doesn't use parking, in
+// isCompleteDespite reports whether err only shows that the service doesn't use parking, in
 // which case the export is complete.
-func (e *exporter) meansParkingIsUnused(err error) bool {
+func (e *exporter) isCompleteDespite(err error) bool {
 	if e.wroteParked {
 		return false
 	}

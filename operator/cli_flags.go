@@ -80,6 +80,7 @@ func (f cliFlags) checkToken(act action) error {
 		return fmt.Errorf("%w; use --token only for a group or an ordering key, and with --yes", errRefused)
 	}
 
+	// For a group, an empty token is documented to select all the current members.
 	isEmpty := f.hasToken && f.token == ""
 	if isEmpty && act.kind == kindKey {
 		return fmt.Errorf("%w; the token is empty, so get one from the command parked", errRefused)

@@ -103,6 +103,7 @@ func (c *cli) executeForget(ctx context.Context, claims *claimRange) error {
 	req := changeRequest{ActionName: forgetSinceName, Owner: claims.subscriberID, ID: c.flags.since}
 	logChange(ctx, c.store, userName, req, err)
 
+	// The deletion can fail partway through, and the claims deleted until then stay deleted.
 	if err == nil || result.deleted > 0 {
 		fmt.Fprintf(c.out, "Deleted: %s. An event without a claim runs again only if the broker delivers it again.\n",
 			display.Plural(result.deleted, "claim"))

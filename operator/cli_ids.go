@@ -20,7 +20,7 @@ import (
 func (c *cli) resolveChange(ctx context.Context, req changeRequest) (*change, error) {
 	// Scripts pass numbers along with --yes. A retry takes the number even if it's also another
 	// event's ID, since retrying the wrong event loses no data.
-	if req.ActionName == "retry" && c.flags.yes {
+	if req.ActionName == retryName && c.flags.yes {
 		prepared, err := prepareChange(ctx, c.store, req)
 		if !errors.Is(err, errNothingToChange) {
 			return prepared, err

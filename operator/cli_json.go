@@ -32,7 +32,7 @@ func newStatusJSON(s *status, database string) statusJSON {
 		Subscribers:     emptyIfNil(s.Subscribers),
 		Pauses:          s.Pauses,
 		Dropped:         s.Dropped,
-		Parking:         s.parking,
+		Parking:         s.parkingStats,
 		ParkedGroups:    s.parkedGroups,
 		Outboxes:        s.Outboxes,
 		HasClosedOutbox: s.hasForbiddenOutbox,

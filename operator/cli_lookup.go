@@ -15,13 +15,13 @@ import (
 const maxJSONPayloadBytes = maxCorrectionBytes
 
 func (c *cli) runEvent(ctx context.Context, text string) error {
-	find := c.newFinder(maxJSONPayloadBytes)
+	f := c.newFinder(maxJSONPayloadBytes)
 
 	// A script gets only the event or call that it names.
 	if c.flags.json {
-		return c.showLookup(find.lookupExact(ctx, text))
+		return c.showLookup(f.lookupExact(ctx, text))
 	}
-	return c.showLookup(find.search(ctx, text))
+	return c.showLookup(f.search(ctx, text))
 }
 
 func (c *cli) runParked(ctx context.Context, numberOrID string) error {
@@ -52,7 +52,7 @@ func (c *cli) showKeyTokens(ctx context.Context, table *parking.Table, events []
 		}
 
 		fmt.Fprintf(c.out, "The command discard-key deletes number %d and the %s behind it.\n",
-			event.ID, display.Amount(queue.countBehind()))
+			event.ID, display.Count(queue.countBehind()))
 		c.printField("token", queue.token)
 	}
 	return nil

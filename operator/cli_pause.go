@@ -56,8 +56,8 @@ func (p printer) printPauseCaution(paused *pausedHandler) {
 	fmt.Fprintln(p.out, "Caution: the handler", paused.State())
 }
 
-// waitUntilStopped polls until a paused handler has shown no activity for [limits.PauseIdleTime]. It
-// measures that time itself rather than trusting the age of the last activity, because the local
+// waitUntilStopped polls until a paused handler has shown no activity for [limits.PauseIdleTime].
+// It measures that time itself rather than trusting the age of the last activity, because the local
 // clock may differ from the database's.
 func waitUntilStopped(ctx context.Context, store Store, subscriberID string) (*pausedHandler, error) {
 	var lastActivity time.Time
@@ -117,18 +117,20 @@ func isWriteLockBusy(ctx context.Context, store Store) bool {
 
 // pollPause is like [findPause], but fails if the pause has ended or ctx is canceled.
 func pollPause(ctx context.Context, store Store, subscriberID string) (*pausedHandler, error) {
-	const cannotSee = "cannot see whether the handler has stopped: %w"
-
 	paused, err := findPause(ctx, store, subscriberID)
 	if err != nil {
-		return nil, fmt.Errorf(cannotSee, err)
+		return nil, pollError(err)
 	}
 	if err := ctx.Err(); err != nil {
-		return nil, fmt.Errorf(cannotSee, err)
+		return nil, pollError(err)
 	}
 
 	if paused == nil {
 		return nil, errors.New("the handler is not paused any more, because somebody has resumed it")
 	}
 	return paused, nil
+}
+
+func pollError(cause error) error {
+	return fmt.Errorf("cannot see whether the handler has stopped: %w", cause)
 }

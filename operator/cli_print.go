@@ -17,6 +17,9 @@ const (
 
 	// columnGap is the number of spaces between a table's columns.
 	columnGap = 2
+
+	// labelWidth fits the longest label of a field.
+	labelWidth = 12
 )
 
 // printer formats the CLI's output. IDs, errors and payloads come from producers and handlers, so
@@ -36,9 +39,11 @@ func (p printer) printEscapedField(label, value string) {
 		return
 	}
 
+	heading := fmt.Sprintf("  %-*s ", labelWidth, label)
+
 	// Indenting every line keeps a value from passing for the CLI's own output.
-	indented := strings.ReplaceAll(value, "\n", "\n               ")
-	fmt.Fprintf(p.out, "  %-12s %s\n", label, indented)
+	indent := strings.Repeat(" ", len(heading))
+	fmt.Fprintln(p.out, heading+strings.ReplaceAll(value, "\n", "\n"+indent))
 }
 
 func (p printer) printJSON(value any) error {

@@ -89,7 +89,7 @@ func (p printer) printTarget(t *target) {
 		p.printField("token", t.keyQueue.token)
 	}
 	if t.Correction != nil {
-		for _, line := range t.Correction.Difference() {
+		for _, line := range t.Correction.Diff() {
 			fmt.Fprintln(p.out, " ", line.Sign, line.Text)
 		}
 	}

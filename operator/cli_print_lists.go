@@ -55,7 +55,7 @@ func parkedGroupsTable(groups []parkedGroup) *textTable {
 			display.Line(group.Name),
 			group.ID,
 			display.Ago(group.Oldest),
-			display.Amount(group.Behind),
+			display.Count(group.Behind),
 			group.Label(),
 			display.Summary(group.Error),
 		)
@@ -71,7 +71,7 @@ func parkedEventsTable(events []parkedEvent) *textTable {
 			display.Line(event.Name),
 			fmt.Sprint(event.ID),
 			display.Ago(event.ParkedAt),
-			display.Amount(event.Behind),
+			display.Count(event.Behind),
 			event.Label(),
 			display.Summary(event.Error),
 		)
@@ -94,7 +94,7 @@ func failuresTable(groups []failureGroup) *textTable {
 
 		events := eventName(oldest.EventID)
 		if len(group) > 1 {
-			events += " and " + display.Amount(int64(len(group)-1)) + " more"
+			events += " and " + display.Count(int64(len(group)-1)) + " more"
 		}
 
 		table.addRow(

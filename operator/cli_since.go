@@ -15,6 +15,10 @@ const (
 	quoteTimeHint = "put a time with spaces in quotes, or use a form such as " + exampleTime
 )
 
+var errMisplacedSince = fmt.Errorf("%w: --since is for all events of a handler, "+
+	"so it works only with forget and without an event ID. "+
+	"For one event, leave it out. Otherwise, %s", errRefused, quoteTimeHint)
+
 // timeLayouts lists the formats that users are likely to paste. "{zone}" stands for each of
 // [zoneLayouts].
 var timeLayouts = []string{

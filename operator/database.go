@@ -83,8 +83,8 @@ func isStorable(text string) bool {
 	return utf8.ValidString(text) && !strings.ContainsRune(text, 0)
 }
 
-// parseNumber returns 0 if text isn't a number. No parked event or outbox message has that number,
-// so bad input simply matches nothing.
+// parseNumber returns 0 if text isn't a number, and the nearest int64 if it's out of range. No
+// parked event or outbox message has such a number, so bad input simply matches nothing.
 func parseNumber(text string) int64 {
 	number, _ := strconv.ParseInt(text, 10, 64)
 	return number

@@ -73,8 +73,8 @@ func addsPrefix(text, old []byte, prefix string) bool {
 // lineBreakProblem says what an editor seems to have done to the line breaks of old, or returns "".
 func lineBreakProblem(text, old []byte) string {
 	const (
-		windows = "has the line breaks of Windows (CRLF), unlike the old one; save it with LF"
-		extra   = "ends with a line break that the old one lacks; remove it"
+		crlfProblem       = "has the line breaks of Windows (CRLF), unlike the old one; save it with LF"
+		extraBreakProblem = "ends with a line break that the old one lacks; remove it"
 	)
 	crlf := []byte("\r\n")
 
@@ -86,14 +86,14 @@ func lineBreakProblem(text, old []byte) string {
 
 	// CRLF makes the end longer without adding a line break.
 	if countFinalBreaks(text) <= countFinalBreaks(old) {
-		return windows
+		return crlfProblem
 	}
 
 	// If the extra line break is the only CRLF, removing it is enough.
 	if hasNewCRLF && bytes.Contains(bytes.TrimSuffix(text, crlf), crlf) {
-		return windows + ". It also " + extra
+		return crlfProblem + ". It also " + extraBreakProblem
 	}
-	return extra
+	return extraBreakProblem
 }
 
 // finalBreaks returns the line breaks at the end of text.
@@ -118,6 +118,8 @@ func beginsAsJSON(text []byte) bool {
 	return len(text) > 0 && (text[0] == '{' || text[0] == '[')
 }
 
+// isBinary guesses from control characters whether a payload is binary. A payload that starts like
+// JSON counts as text even if it has some.
 func isBinary(payload []byte) bool {
 	if isProtobufString(payload) {
 		return true

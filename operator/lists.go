@@ -10,6 +10,7 @@ import (
 
 const (
 	firstPageNumber = 1
+	maxPageNumber   = 10_000
 
 	// perPage is how many items of each list appear on one page.
 	perPage = 20
@@ -23,9 +24,9 @@ const (
 // everything that needs attention, while a lookup lists only what is related to its subject.
 type lists struct {
 	// These lists are the same on every page.
-	Pauses   []pausedHandler
-	Outboxes []outbox
-	parking  []parking.Stats
+	Pauses       []pausedHandler
+	Outboxes     []outbox
+	parkingStats []parking.Stats
 
 	// Dropped has an entry for each handler whose failure log overflowed. See [failure.IsOverflow].
 	Dropped []failure
@@ -99,9 +100,9 @@ func (l *lists) maxLength() int {
 	)
 }
 
-// IsCutOff reports whether the current page reaches [maxParked], in which case there may be parked
-// events that no page shows.
-func (l *lists) IsCutOff() bool {
+// ReachesParkedLimit reports whether the current page reaches [maxParked], in which case there may
+// be parked events that no page shows.
+func (l *lists) ReachesParkedLimit() bool {
 	showsParked := len(l.ShownParked()) > 0 || len(l.ShownParkedGroups()) > 0
 	return showsParked && l.page*perPage == maxParked
 }
@@ -120,7 +121,7 @@ func (l *lists) StuckOutboxes() []outbox {
 // no room to park more.
 func (l *lists) ParkingWarnings() []string {
 	var warnings []string
-	for _, stats := range l.parking {
+	for _, stats := range l.parkingStats {
 		if !stats.IsServed && stats.Events > 0 {
 			warnings = append(warnings, unservedWarning(stats))
 		}
@@ -138,7 +139,7 @@ func (l *lists) HandlersWithSeveralGroups() []parking.Stats {
 		return nil
 	}
 
-	return filter(l.parking, func(stats parking.Stats) bool {
+	return filter(l.parkingStats, func(stats parking.Stats) bool {
 		retryable := stats.Events - stats.Behind
 		coversAll := func(group parkedGroup) bool {
 			return group.Name == stats.Name && group.Events >= retryable

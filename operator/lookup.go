@@ -45,7 +45,7 @@ func (f finder) lookupExact(ctx context.Context, id string) *lookupResult {
 	return &lookupResult{
 		Text:       id,
 		exactMatch: exact,
-		Lists:      lists{page: 1, Missing: f.missing},
+		Lists:      lists{page: firstPageNumber, Missing: f.missing},
 	}
 }
 
@@ -65,15 +65,23 @@ func (f finder) lookupParked(ctx context.Context, numberText string, fallbackEve
 	}
 
 	for _, eventID := range fallbackEventIDs {
-		if len(exact.Parked) == 0 && eventID != "" {
+		if len(exact.Parked) > 0 {
+			break
+		}
+		if eventID != "" {
 			exact.parkedMatch = f.readParkedMatch(ctx, parking.Query{EventID: eventID})
 		}
 	}
 
 	return &lookupResult{
-		Text:         title,
-		exactMatch:   exact,
-		Lists:        lists{page: 1, Pauses: exact.pauses, parking: exact.parkingStats, Missing: f.missing},
+		Text:       title,
+		exactMatch: exact,
+		Lists: lists{
+			page:         firstPageNumber,
+			Pauses:       exact.pauses,
+			parkingStats: exact.parkingStats,
+			Missing:      f.missing,
+		},
 		notFoundText: "No parked event matches. It may have been processed or discarded.",
 	}
 }
@@ -130,7 +138,7 @@ func (f finder) lookupOutboxMessage(ctx context.Context, name, numberText string
 	return &lookupResult{
 		Text:          name,
 		OutboxMessage: msg,
-		Lists:         lists{page: 1, Missing: f.missing},
+		Lists:         lists{page: firstPageNumber, Missing: f.missing},
 		notFoundText:  "No outbox has this name and such a message. It may have been published or discarded.",
 	}
 }

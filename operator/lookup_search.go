@@ -52,7 +52,7 @@ func (f finder) search(ctx context.Context, input string) *lookupResult {
 		notFoundText: noSearchResultText,
 		Lists: lists{
 			Pauses:         exact.pauses,
-			parking:        exact.parkingStats,
+			parkingStats:   exact.parkingStats,
 			Missing:        f.missing,
 			page:           f.page,
 			uncertainCalls: relatedCalls,

@@ -125,10 +125,13 @@ func findOutboxMessage(
 		}
 
 		msg, err := readOutboxMessage(ctx, db, table, number, payloadBytes)
-		if msg == nil {
+		if err != nil {
 			return nil, err
 		}
-		return []*outboxMessage{msg}, err
+		if msg == nil {
+			return nil, nil
+		}
+		return []*outboxMessage{msg}, nil
 	}
 
 	// Once the message is found, it doesn't matter if another shard is down.
@@ -143,10 +146,13 @@ func readOutboxMessage(
 	ctx context.Context, db stores.Database, table string, number int64, payloadBytes int,
 ) (*outboxMessage, error) {
 	msg, err := db.Outboxes.Message(ctx, table, number, payloadBytes)
-	if msg == nil {
+	if err != nil {
 		return nil, err
 	}
-	return &outboxMessage{Outbox: shardPrefix(db) + table, Message: *msg, db: db, table: table}, err
+	if msg == nil {
+		return nil, nil
+	}
+	return &outboxMessage{Outbox: shardPrefix(db) + table, Message: *msg, db: db, table: table}, nil
 }
 
 func shardPrefix(db stores.Database) string {

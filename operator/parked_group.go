@@ -51,7 +51,7 @@ func (g parkedGroup) Label() string {
 		if count.events == g.Events {
 			parts = append(parts, label)
 		} else if count.events > 0 {
-			parts = append(parts, display.Amount(count.events)+" "+label)
+			parts = append(parts, display.Count(count.events)+" "+label)
 		}
 	}
 	return strings.Join(parts, ", ")
@@ -93,6 +93,8 @@ func findParkedGroup(
 		return nil, err
 	}
 
+	// A query that fails partway still returns some rows, so its error matters only if the group
+	// isn't among them.
 	rows, err := table.Groups(ctx, maxParked)
 	index := slices.IndexFunc(rows, func(row parking.Group) bool { return row.Name == name && row.ID == groupID })
 	if index < 0 {

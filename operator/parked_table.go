@@ -57,7 +57,8 @@ func internalTable(store Store) parked.Table {
 	return parkingStore.ParkingTable()
 }
 
-// listParked returns the events that match query, without their details.
+// listParked returns the events that match query, without their details. If the query fails
+// partway, it returns the events read so far along with the error.
 func listParked(ctx context.Context, table *parking.Table, query parking.Query) ([]parkedEvent, error) {
 	rows, err := table.List(ctx, query)
 
@@ -102,6 +103,26 @@ func resolveParkingName(ctx context.Context, table *parking.Table, nameOrID stri
 	return nameOrID, nil
 }
 
+// findParkingStats returns a handler's statistics, which are zero if it has never used parking.
+func findParkingStats(ctx context.Context, table *parking.Table, nameOrID string) (parking.Stats, error) {
+	name, err := resolveParkingName(ctx, table, nameOrID)
+	if err != nil {
+		return parking.Stats{}, err
+	}
+
+	allStats, err := table.Stats(ctx)
+	if err != nil {
+		return parking.Stats{}, err
+	}
+
+	for _, stats := range allStats {
+		if stats.Name == name {
+			return stats, nil
+		}
+	}
+	return parking.Stats{}, nil
+}
+
 // listParkingNames returns the handlers that have ever run with parking enabled.
 func listParkingNames(ctx context.Context, store Store) ([]parked.Name, error) {
 	return queryParking(store, func(*parking.Table) ([]parked.Name, error) {
@@ -144,8 +165,11 @@ func (e *parkedEvent) loadNeighbors(ctx context.Context, table *parking.Table) e
 // longer parked.
 func (e *parkedEvent) loadContent(ctx context.Context, table *parking.Table, payloadBytes int) error {
 	content, err := table.Content(ctx, e.ID, payloadBytes)
-	if content == nil {
+	if err != nil {
 		return err
+	}
+	if content == nil {
+		return nil
 	}
 	e.Content = content
 

@@ -16,10 +16,10 @@ const (
 	unpublishedMinAge = 20 * time.Minute
 )
 
-// problems holds the failed events, uncertain calls and unpublished messages of all handlers. The
+// problemSet holds the failed events, uncertain calls and unpublished messages of all handlers. The
 // overview counts and lists them, and a search filters them in memory. Parked events aren't
 // included, because the database groups and searches those.
-type problems struct {
+type problemSet struct {
 	failed         []failure
 	uncertainCalls []call
 	unpublished    []idempotency.UnpublishedEvent
@@ -41,7 +41,7 @@ type problems struct {
 }
 
 // readProblems reads each list up to the given page, and [maxItems] further.
-func (r *sectionReader) readProblems(ctx context.Context, page int) problems {
+func (r *sectionReader) readProblems(ctx context.Context, page int) problemSet {
 	const (
 		anyCallName     = ""
 		anySubscriberID = ""
@@ -62,7 +62,7 @@ func (r *sectionReader) readProblems(ctx context.Context, page int) problems {
 		return listOutboxes(ctx, r.store)
 	})
 
-	return problems{
+	return problemSet{
 		failed:             filter(failures.entries, func(f failure) bool { return !f.IsOverflow() }),
 		uncertainCalls:     withWaitingEvents(uncertainCallsIn(openCalls), failures.entries),
 		unpublished:        unpublished,
@@ -87,7 +87,7 @@ func uncertainCallsIn(openCalls []idempotency.CallRecord) []call {
 
 // standaloneFailures returns the failed events that aren't waiting for one of the uncertain calls.
 // The overview shows the others under their call.
-func (p problems) standaloneFailures() []failure {
+func (p problemSet) standaloneFailures() []failure {
 	isUncertain := make(map[string]bool)
 	for _, c := range p.uncertainCalls {
 		isUncertain[c.String()] = true

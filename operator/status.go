@@ -38,7 +38,7 @@ type status struct {
 	// failed has the events in failureGroups, newest first.
 	failed []failure
 
-	// These have the same meaning as in [problems].
+	// These have the same meaning as in [problemSet].
 	hasForbiddenOutbox bool
 	hasFailureLog      bool
 	isTruncated        bool
@@ -71,23 +71,21 @@ func readStatus(ctx context.Context, store Store, page int) *status {
 	problems := r.readProblems(ctx, page)
 	failed := problems.standaloneFailures()
 
-	parkingStats, parkedGroups := r.readParkingSummary(ctx, page)
-	r.reportForbiddenParking()
-
+	summary := r.readParkingSummary(ctx, page)
 	handlers := r.readHandlers(ctx)
 
 	return &status{
 		lists: lists{
 			Pauses:         handlers.pauses,
 			Outboxes:       problems.outboxes,
-			parking:        parkingStats,
+			parkingStats:   summary.stats,
 			Dropped:        problems.dropped,
 			Missing:        r.missing,
 			page:           page,
 			uncertainCalls: problems.uncertainCalls,
 			failureGroups:  groupFailures(failed),
 			unpublished:    problems.unpublished,
-			parkedGroups:   parkedGroups,
+			parkedGroups:   summary.groups,
 		},
 		Subscribers:        handlers.subscribers,
 		FlowError:          handlers.flowError,
@@ -95,13 +93,20 @@ func readStatus(ctx context.Context, store Store, page int) *status {
 		hasForbiddenOutbox: problems.hasForbiddenOutbox,
 		hasFailureLog:      problems.hasFailureLog,
 		isTruncated:        problems.isTruncated,
-		isParkingDenied:    errors.Is(r.lastParkingErr, parked.ErrDenied),
+		isParkingDenied:    summary.isDenied,
 	}
+}
+
+// parkingSummary is the part of the overview that comes from the parking tables.
+type parkingSummary struct {
+	stats    []parking.Stats
+	groups   []parkedGroup
+	isDenied bool
 }
 
 // readParkingSummary runs its two queries concurrently, because each of them scans all parked
 // events.
-func (r *sectionReader) readParkingSummary(ctx context.Context, page int) ([]parking.Stats, []parkedGroup) {
+func (r *sectionReader) readParkingSummary(ctx context.Context, page int) parkingSummary {
 	var (
 		groupReader = &sectionReader{store: r.store}
 		groups      []parkedGroup
@@ -114,7 +119,9 @@ func (r *sectionReader) readParkingSummary(ctx context.Context, page int) ([]par
 	wg.Wait()
 
 	r.missing = append(r.missing, groupReader.missing...)
-	return stats, groups
+	r.reportForbiddenParking()
+
+	return parkingSummary{stats: stats, groups: groups, isDenied: errors.Is(r.lastParkingErr, parked.ErrDenied)}
 }
 
 func (r *sectionReader) readParkedGroups(ctx context.Context, page int) []parkedGroup {
@@ -156,12 +163,7 @@ func (r *sectionReader) readHandlers(ctx context.Context) handlerActivity {
 		handlers.flowError = flowErr.Error()
 	}
 
-	chartsCtx, cancel := context.WithTimeout(ctx, chartsTimeout)
-	defer cancel()
-	for i, sub := range handlers.subscribers {
-		handlers.subscribers[i].Activity = r.readChart(chartsCtx, sub.SubscriberID)
-	}
-
+	r.loadCharts(ctx, handlers.subscribers)
 	return handlers
 }
 
@@ -174,6 +176,16 @@ func subscribersIn(stats []idempotency.SubscriberStats) []subscriber {
 		}
 	}
 	return subscribers
+}
+
+// loadCharts sets the Activity of each subscriber.
+func (r *sectionReader) loadCharts(ctx context.Context, subscribers []subscriber) {
+	ctx, cancel := context.WithTimeout(ctx, chartsTimeout)
+	defer cancel()
+
+	for i, sub := range subscribers {
+		subscribers[i].Activity = r.readChart(ctx, sub.SubscriberID)
+	}
 }
 
 // readChart returns the bars of a handler's chart, or nil. Running out of time is expected, and

@@ -63,7 +63,7 @@ func (s *status) problemHeadline() string {
 func (s *status) countProblems() int {
 	count := len(s.uncertainCalls) + len(s.failed) + len(s.unpublished) + len(s.Dropped) + len(s.StuckOutboxes())
 
-	for _, stats := range s.parking {
+	for _, stats := range s.parkingStats {
 		switch {
 		case !stats.IsServed:
 			// No instance is running to retry any of these events.
@@ -86,7 +86,7 @@ func (s *status) countProblems() int {
 
 func (s *status) countParked() int {
 	count := 0
-	for _, stats := range s.parking {
+	for _, stats := range s.parkingStats {
 		count += int(stats.Events)
 	}
 	return count
@@ -96,7 +96,7 @@ func thingsNeedYou(count int) string {
 	if count == 1 {
 		return "1 thing needs you"
 	}
-	return display.Amount(int64(count)) + " things need you"
+	return display.Count(int64(count)) + " things need you"
 }
 
 // Quiet returns the handlers that were busy and have gone quiet.

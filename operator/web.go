@@ -10,6 +10,20 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
+// These query parameters select a page. The templates use them in their links and forms.
+const (
+	paramAction  = "do"
+	paramOwner   = "of"
+	paramID      = "id"
+	paramEvent   = "event"
+	paramParked  = "parked"
+	paramOutbox  = "outbox"
+	paramNumber  = "number"
+	paramChanges = "changes"
+	paramGroup   = "group"
+	paramPage    = "page"
+)
+
 // Authorise identifies the user behind a request and reports whether they can make changes and see
 // payloads. The user's name is recorded with each change. Returning false doesn't deny access: the
 // user can still view the rest of the web UI.
@@ -72,7 +86,7 @@ func (ui *webUI) route(r *http.Request, visitor visitor) view {
 		return messageView(http.StatusForbidden, "Nothing was changed.", otherOriginText)
 	}
 
-	actionName := r.URL.Query().Get("do")
+	actionName := r.URL.Query().Get(paramAction)
 	if actionName == "" {
 		return ui.serveReadOnly(r, visitor)
 	}
@@ -84,7 +98,7 @@ func (ui *webUI) route(r *http.Request, visitor visitor) view {
 		return messageView(http.StatusForbidden, "You may look, but not change anything.", "")
 	}
 
-	if actionName == "correct" {
+	if actionName == correctName {
 		if !visitor.MayCorrect {
 			return messageView(http.StatusForbidden, "This page does not correct events.", noCorrectionsText)
 		}
@@ -109,9 +123,9 @@ func (ui *webUI) serveReadOnly(r *http.Request, visitor visitor) view {
 	v.isRetryPending = notice.isRetryPending
 	v.query = query
 
-	if result := ui.lookUp(ctx, query, visitor); result != nil {
+	if result := ui.runLookup(ctx, query, visitor); result != nil {
 		v.Title = eventName(result.Text)
-		v.Search = query.Get("event")
+		v.Search = query.Get(paramEvent)
 		v.Found = result
 		v.Status = &status{lists: result.Lists}
 		return v
@@ -122,25 +136,25 @@ func (ui *webUI) serveReadOnly(r *http.Request, visitor visitor) view {
 	return v
 }
 
-// lookUp returns nil if the query doesn't ask for a lookup.
-func (ui *webUI) lookUp(ctx context.Context, query url.Values, visitor visitor) *lookupResult {
+// runLookup returns nil if the query doesn't ask for a lookup.
+func (ui *webUI) runLookup(ctx context.Context, query url.Values, visitor visitor) *lookupResult {
 	payloadBytes := display.MaxPayload
 	if visitor.HidesPayloads {
 		payloadBytes = noPayload
 	}
-	find := newFinder(ui.store, pageNumber(query), payloadBytes)
+	f := newFinder(ui.store, pageNumber(query), payloadBytes)
 
 	switch {
-	case query.Has("event"):
-		return find.search(ctx, query.Get("event"))
-	case query.Has("parked"):
-		return find.lookupParked(ctx, query.Get("parked"))
-	case query.Has("outbox"):
-		return find.lookupOutboxMessage(ctx, query.Get("outbox"), query.Get("number"))
-	case query.Has("changes"):
-		return find.lookupHandler(ctx, query.Get("changes"))
-	case query.Has("group"):
-		return find.lookupGroup(ctx, query.Get("of"), query.Get("group"))
+	case query.Has(paramEvent):
+		return f.search(ctx, query.Get(paramEvent))
+	case query.Has(paramParked):
+		return f.lookupParked(ctx, query.Get(paramParked))
+	case query.Has(paramOutbox):
+		return f.lookupOutboxMessage(ctx, query.Get(paramOutbox), query.Get(paramNumber))
+	case query.Has(paramChanges):
+		return f.lookupHandler(ctx, query.Get(paramChanges))
+	case query.Has(paramGroup):
+		return f.lookupGroup(ctx, query.Get(paramOwner), query.Get(paramGroup))
 	default:
 		return nil
 	}
@@ -149,8 +163,8 @@ func (ui *webUI) lookUp(ctx context.Context, query url.Values, visitor visitor) 
 // pageNumber returns the requested page, clamped to a sensible range. A missing or malformed number
 // means the first page.
 func pageNumber(query url.Values) int {
-	number, _ := strconv.Atoi(query.Get("page"))
-	return min(max(number, firstPageNumber), maxItems)
+	number, _ := strconv.Atoi(query.Get(paramPage))
+	return min(max(number, firstPageNumber), maxPageNumber)
 }
 
 func (ui *webUI) databaseName(ctx context.Context) string {

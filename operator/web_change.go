@@ -19,9 +19,9 @@ func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 	isSubmitted := r.Method == http.MethodPost
 
 	req := changeRequest{
-		ActionName: query.Get("do"),
-		Owner:      query.Get("of"),
-		ID:         query.Get("id"),
+		ActionName: query.Get(paramAction),
+		Owner:      query.Get(paramOwner),
+		ID:         query.Get(paramID),
 		Answer:     r.PostFormValue("answer"),
 	}
 

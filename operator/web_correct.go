@@ -103,7 +103,7 @@ func (f *correctionForm) PreviewToken() string {
 }
 
 func (f *correctionForm) initialText() string {
-	if f.wasCompact() {
+	if isCompactJSON(f.before) {
 		return strings.Join(display.PayloadLines(f.before), "\n")
 	}
 	return string(f.before)
@@ -114,13 +114,12 @@ func (f *correctionForm) setText(text string) {
 	f.Text = text
 
 	payload := []byte(text)
-	if f.wasCompact() && json.Valid(f.before) {
+	if isCompactJSON(f.before) {
 		payload = display.Compact(payload)
 	}
 	f.setEdited(payload)
 }
 
-// wasCompact is true unless the old payload is JSON with formatting of its own.
-func (f *correctionForm) wasCompact() bool {
-	return bytes.Equal(display.Compact(f.before), f.before)
+func isCompactJSON(payload []byte) bool {
+	return json.Valid(payload) && bytes.Equal(display.Compact(payload), payload)
 }

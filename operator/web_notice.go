@@ -39,13 +39,13 @@ func resultQuery(done *change) url.Values {
 
 	switch {
 	case done.startedSingleRetry():
-		query.Set("of", done.Parked.Name)
-		query.Set("parked", done.ID)
+		query.Set(paramOwner, done.Parked.Name)
+		query.Set(paramParked, done.ID)
 		query.Set(paramSubscriber, done.Parked.SubscriberID)
 		query.Set(paramAttempts, strconv.Itoa(done.Parked.Attempts))
 	case done.startedBulkRetry():
-		query.Set("of", done.Owner)
-		query.Set(paramSince, strconv.FormatInt(done.execution.retryStartedAt, 10))
+		query.Set(paramOwner, done.Owner)
+		query.Set(paramSince, strconv.FormatInt(done.execution.retryStartMicros, 10))
 	}
 	return query
 }
@@ -57,13 +57,13 @@ func targetPageQuery(done *change) url.Values {
 		// The overview shows whether the handler or the outbox is making progress.
 		return url.Values{}
 	case done.Call != nil:
-		return url.Values{"event": {done.Call.String()}}
+		return url.Values{paramEvent: {done.Call.String()}}
 	case done.Parked == nil:
-		return url.Values{"event": {done.ID}}
+		return url.Values{paramEvent: {done.ID}}
 	case done.Parked.EventID == "":
-		return url.Values{"parked": {done.ID}}
+		return url.Values{paramParked: {done.ID}}
 	default:
-		return url.Values{"event": {done.Parked.EventID}}
+		return url.Values{paramEvent: {done.Parked.EventID}}
 	}
 }
 
@@ -106,18 +106,18 @@ func readRetryNotice(ctx context.Context, store Store, query url.Values) notice 
 			return notice{}, nil
 		}
 	})
-	if !progress.isRetryPending || !query.Has("of") {
+	if !progress.isRetryPending || !query.Has(paramOwner) {
 		return progress
 	}
 
-	if areRetriesPaused(ctx, store, query.Get("of")) {
+	if areRetriesPaused(ctx, store, query.Get(paramOwner)) {
 		return notice{text: progress.text + " " + retryPausedText}
 	}
 	return progress
 }
 
 func readSingleRetry(ctx context.Context, store Store, table *parking.Table, query url.Values) (notice, error) {
-	event, err := findParked(ctx, table, parseNumber(query.Get("parked")))
+	event, err := findParked(ctx, table, parseNumber(query.Get(paramParked)))
 	if err != nil {
 		return notice{}, err
 	}
@@ -131,7 +131,7 @@ func readSingleRetry(ctx context.Context, store Store, table *parking.Table, que
 	}
 
 	// The event has left the parking table, but only its claim proves that it was processed.
-	key := idempotency.Key{SubscriberID: query.Get(paramSubscriber), EventID: query.Get("event")}
+	key := idempotency.Key{SubscriberID: query.Get(paramSubscriber), EventID: query.Get(paramEvent)}
 	record, err := store.Lookup(ctx, key)
 	if record == nil || parking.IsDiscarded(record) {
 		return notice{text: "The event is no longer parked."}, err
@@ -142,7 +142,7 @@ func readSingleRetry(ctx context.Context, store Store, table *parking.Table, que
 // readBulkRetry counts all of the handler's events, even if only one group was retried, because an
 // event that fails again may move to another group.
 func readBulkRetry(ctx context.Context, store Store, query url.Values) (notice, error) {
-	progress, err := internalTable(store).Progress(ctx, query.Get("of"), parseNumber(query.Get(paramSince)))
+	progress, err := internalTable(store).Progress(ctx, query.Get(paramOwner), parseNumber(query.Get(paramSince)))
 	if err != nil {
 		return notice{}, err
 	}
@@ -150,8 +150,8 @@ func readBulkRetry(ctx context.Context, store Store, query url.Values) (notice, 
 	text := "The retry of " + display.Plural(parseNumber(query.Get(paramEvents)), "event")
 	switch {
 	case progress.Due > 0:
-		text += " has not ended yet: " + display.Amount(progress.Due) + " to go, " +
-			display.Amount(progress.Failed) + " failed."
+		text += " has not ended yet: " + display.Count(progress.Due) + " to go, " +
+			display.Count(progress.Failed) + " failed."
 	case progress.Failed > 0:
 		text += " has ended. Since it began, " + display.Plural(progress.Failed, "parked event") +
 			" of this subscriber failed."

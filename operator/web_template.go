@@ -46,7 +46,7 @@ func parsePage(files assets, formatPayload func(limit int, payload []byte) strin
 	funcs := template.FuncMap{
 		// Times and numbers.
 		"ago":        display.Ago,
-		"amount":     display.Amount,
+		"amount":     display.Count,
 		"chart":      display.Chart,
 		"claimCount": claimCount,
 		"now":        func() string { return display.ExactTime(time.Now()) },

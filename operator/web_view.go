@@ -100,7 +100,7 @@ func (v view) PageURL(number int) string {
 		query.Del(name)
 	}
 
-	query.Set("page", strconv.Itoa(number))
+	query.Set(paramPage, strconv.Itoa(number))
 	return "?" + query.Encode()
 }
 
@@ -111,8 +111,8 @@ func (v view) AwaitsRetry() bool {
 		return false
 	}
 
-	isUnserved := slices.ContainsFunc(v.Status.parking, func(stats parking.Stats) bool {
-		return stats.Name == v.query.Get("of") && !stats.IsServed
+	isUnserved := slices.ContainsFunc(v.Status.parkingStats, func(stats parking.Stats) bool {
+		return stats.Name == v.query.Get(paramOwner) && !stats.IsServed
 	})
 	return !isUnserved
 }

@@ -34,20 +34,35 @@ func whitespaceWarnings(command string, args []string) []string {
 // idLabels names the leading arguments of a command that are IDs, as opposed to a file name or an
 // answer.
 func idLabels(command string) []string {
-	act, isAction := actions[command]
+	if act, isAction := actions[command]; isAction {
+		return act.kind.idLabels()
+	}
 
-	switch {
-	case command == "event", command == "parked":
+	switch command {
+	case "event", "parked":
 		return []string{"ID"}
-	case command == "export", command == "changes", !act.needsID():
+	case "export", "changes":
+		return kindHandler.idLabels()
+	case "group":
+		return kindGroup.idLabels()
+	case "outbox":
+		return kindOutbox.idLabels()
+	default:
+		return nil
+	}
+}
+
+func (k targetKind) idLabels() []string {
+	switch k {
+	case kindHandler, kindAllParked:
 		return []string{"subscriber ID"}
-	case command == "group", act.kind == kindGroup:
+	case kindGroup:
 		return []string{"subscriber ID", "group"}
-	case command == "outbox", act.kind == kindOutbox:
+	case kindOutbox:
 		return []string{"outbox name", "message number"}
-	case act.kind == kindCall:
+	case kindCall:
 		return []string{"call name", "operation key"}
-	case isAction:
+	case kindEvent, kindParked, kindKey:
 		return []string{"subscriber ID", "event ID"}
 	}
 	return nil

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Amount formats a count for readability, as in "5,933" or "14.8 million".
-func Amount(n int64) string {
+// Count formats a count for readability, as in "5,933" or "14.8 million".
+func Count(n int64) string {
 	const (
 		thousand = 1_000
 		million  = 1_000_000
@@ -28,7 +28,7 @@ func Plural[N int | int64](n N, noun string) string {
 	if n == 1 {
 		return "1 " + noun
 	}
-	return fmt.Sprintf("%s %ss", Amount(int64(n)), noun)
+	return fmt.Sprintf("%s %ss", Count(int64(n)), noun)
 }
 
 // ExactTime formats t in UTC, to the second.

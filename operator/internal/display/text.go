@@ -48,7 +48,8 @@ func Lines(limit int, text string) string {
 	return joinEscaped(strings.Split(text, "\n"))
 }
 
-// Headers formats metadata as escaped "name: value" lines, sorted by name.
+// Headers formats metadata as escaped "name: value" lines, sorted by name. It returns bytes so that
+// the templates can display or hide the result like a payload.
 func Headers(metadata message.Metadata) []byte {
 	var entries []string
 	for _, name := range slices.Sorted(maps.Keys(metadata)) {
@@ -57,8 +58,8 @@ func Headers(metadata message.Metadata) []byte {
 	return []byte(strings.Join(entries, "\n"))
 }
 
-// Truncate truncates text to limit bytes, and appends a note if that leaves anything out. The result
-// isn't escaped.
+// Truncate truncates text to limit bytes, and appends a note if that leaves anything out. The
+// result isn't escaped.
 func Truncate[T string | []byte](text T, limit int) string {
 	kept := prefix(text, limit)
 	omitted := len(text) - len(kept)
@@ -76,7 +77,7 @@ func prefix[T string | []byte](text T, limit int) T {
 
 	// Back up by no more than one character's length, since the text may not be valid UTF-8.
 	end := limit
-	for end > limit-utf8.UTFMax && !utf8.RuneStart(text[end]) {
+	for end > max(limit-utf8.UTFMax, 0) && !utf8.RuneStart(text[end]) {
 		end--
 	}
 	return text[:end]
