@@ -50,7 +50,7 @@ var resumeAction = action{
 
 	kind:    kindHandler,
 	prepare: prepareResume,
-	apply:   audited(applyResume),
+	apply:   applyResume,
 }
 
 func preparePause(ctx context.Context, store Store, c *change) error {
@@ -132,7 +132,11 @@ func applyResume(ctx context.Context, store Store, c *change) (bool, error) {
 		return false, err
 	}
 
-	return true, deleteRunningMarkers(ctx, store, c.Owner)
+	cleanupErr := deleteRunningMarkers(ctx, store, c.Owner)
+
+	// The pause has ended even if the cleanup failed, so the change is recorded either way.
+	saveAuditRecord(ctx, store, c.ID, audit.Subject{SubscriberID: c.Owner, EventID: c.ID})
+	return true, cleanupErr
 }
 
 // deleteRunningMarkers removes the "still running" markers of instances that died during a pause.

@@ -77,3 +77,18 @@ func TestRetryDuringAPauseSaysThatItWaits(t *testing.T) {
 	require.NotContains(t, body, `data-refresh="2"`)
 	require.NotContains(t, s.run(t, "forget", label, "1"), waits)
 }
+
+func TestResumeIsRecordedWhenMarkerCleanupFails(t *testing.T) {
+	t.Parallel()
+	s := newPausedSite(t)
+	s.Exec(t, `insert into idempotency_claim values ('(pausing) `+label+`', '1', now() - interval '5 minutes', '')`)
+	s.Exec(t, `create function fail_cleanup() returns trigger language plpgsql as $$ begin raise 'cleanup failed'; end $$`)
+	s.Exec(t, `create trigger fail_cleanup before delete on idempotency_claim for each row
+		when (old.subscriber_id like '(pausing)%') execute function fail_cleanup()`)
+
+	_, err := s.answer(t, "yes\n", "resume", label)
+
+	require.ErrorContains(t, err, "cleanup failed")
+	require.NotContains(t, s.run(t, "status"), "has been paused")
+	require.Contains(t, s.run(t, "changes", label), "resume")
+}
