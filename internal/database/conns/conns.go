@@ -26,11 +26,13 @@ const (
 
 	// unlimitedSize stands in for the size of a pool that has no maximum.
 	unlimitedSize = 1 << 20
+
+	// reserved is how many of a pool's connections a [Limit] keeps free.
+	reserved = 1
 )
 
-// OneWriter is the size to pass to [LimitOf] to allow one transaction at a time. It's 2 because the
-// limit keeps one connection free.
-const OneWriter = 2
+// OneWriter is the size to pass to [LimitOf] to allow one transaction at a time.
+const OneWriter = 1 + reserved
 
 // Limit is a semaphore that bounds how many of a pool's connections event transactions can hold at
 // once. A nil Limit is unbounded.
@@ -51,7 +53,7 @@ func LimitOf[Pool any](pool *Pool, size int) Limit {
 	}
 
 	key := weak.Make(pool)
-	limit, isKnown := limits.LoadOrStore(key, make(Limit, max(1, size-1)))
+	limit, isKnown := limits.LoadOrStore(key, make(Limit, max(1, size-reserved)))
 	if !isKnown {
 		runtime.AddCleanup(pool, limits.Delete, any(key))
 	}
@@ -80,8 +82,8 @@ func Acquire[Conn any](
 	return AcquireOrFail(ctx, limit, nil, connect)
 }
 
-// AcquireOrFail is like [Acquire], but fails with [idempotency.ErrSetup] if the pool stays exhausted
-// for too long. A nil usage disables that check.
+// AcquireOrFail is like [Acquire], but fails with [idempotency.ErrSetup] if the pool stays
+// exhausted for too long. A nil usage disables that check.
 func AcquireOrFail[Conn any](
 	ctx context.Context,
 	limit Limit,
@@ -93,6 +95,20 @@ func AcquireOrFail[Conn any](
 		return zero, err
 	}
 
+	conn, err := connectInTime(ctx, usage, connect)
+	if err != nil {
+		limit.Release()
+	}
+	return conn, err
+}
+
+// connectInTime calls connect, and cancels it after [connectTimeout], or after [maxWait] if usage
+// shows that the pool is exhausted.
+func connectInTime[Conn any](
+	ctx context.Context,
+	usage Usage,
+	connect func(ctx context.Context) (Conn, error),
+) (Conn, error) {
 	ctx, cancelTimeout := context.WithTimeout(ctx, connectTimeout)
 	defer cancelTimeout()
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -111,7 +127,6 @@ func AcquireOrFail[Conn any](
 
 	conn, err := connect(ctx)
 	if err != nil {
-		limit.Release()
 		if cause := context.Cause(ctx); errors.Is(cause, idempotency.ErrSetup) {
 			return conn, cause
 		}

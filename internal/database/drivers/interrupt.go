@@ -20,6 +20,7 @@ const cancelTimeout = time.Second
 func Interrupt(ctx context.Context, conn *sql.Conn) (stop func() bool) {
 	stop = func() bool { return true }
 
+	// The socket calls below fail if the socket is already closed, which ends the statement too.
 	withDriverConn(conn, func(driverConn any) error {
 		if socket := socketOfType(driverConn, "*pq.conn", "c"); socket != nil {
 			stop = context.AfterFunc(ctx, func() { _ = socket.SetDeadline(time.Now().Add(cancelTimeout)) })

@@ -38,15 +38,16 @@ func WatchSocket(conn net.Conn) {
 	}
 	runtime.AddCleanup(tcp, func(key weak.Pointer[net.TCPConn]) { watched.Delete(key) }, key)
 
-	needsKeepAlive := setUserTimeout(tcp)
-	if needsKeepAlive {
-		// These probes add up to userTimeout. They're best effort, since the connection works
-		// without them.
-		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{
-			Enable:   true,
-			Idle:     10 * time.Second,
-			Interval: 5 * time.Second,
-			Count:    3,
-		})
-	}
+	// The timeouts are best effort, since the connection works without them.
+	_ = setTimeouts(tcp)
+}
+
+// enableKeepAlive turns on probes that add up to [userTimeout].
+func enableKeepAlive(conn *net.TCPConn) error {
+	return conn.SetKeepAliveConfig(net.KeepAliveConfig{
+		Enable:   true,
+		Idle:     10 * time.Second,
+		Interval: 5 * time.Second,
+		Count:    3,
+	})
 }

@@ -8,25 +8,41 @@ import (
 // tcpUserTimeout is TCP_USER_TIMEOUT, which package syscall lacks.
 const tcpUserTimeout = 18
 
-// setUserTimeout sets TCP_USER_TIMEOUT unless the connection already has one, and reports whether
-// it did.
-func setUserTimeout(conn *net.TCPConn) bool {
-	raw, err := conn.SyscallConn()
+// setTimeouts sets TCP_USER_TIMEOUT and enables keepalives, unless the connection already has a
+// timeout.
+func setTimeouts(conn *net.TCPConn) error {
+	var current int
+	err := withDescriptor(conn, func(fd int) (err error) {
+		current, err = syscall.GetsockoptInt(fd, syscall.IPPROTO_TCP, tcpUserTimeout)
+		return err
+	})
 	if err != nil {
-		return false
+		return err
+	}
+	if current != 0 {
+		return nil
 	}
 
-	var wasSet bool
-
-	// If Control fails, it doesn't call the function and the result is false.
-	_ = raw.Control(func(fd uintptr) {
-		current, err := syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpUserTimeout)
-		if err != nil || current != 0 {
-			return
-		}
-
-		err = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpUserTimeout, int(userTimeout.Milliseconds()))
-		wasSet = err == nil
+	err = withDescriptor(conn, func(fd int) error {
+		return syscall.SetsockoptInt(fd, syscall.IPPROTO_TCP, tcpUserTimeout, int(userTimeout.Milliseconds()))
 	})
-	return wasSet
+	if err != nil {
+		return err
+	}
+
+	return enableKeepAlive(conn)
+}
+
+// withDescriptor calls fn with the connection's file descriptor.
+func withDescriptor(conn *net.TCPConn, fn func(fd int) error) error {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return err
+	}
+
+	var fnErr error
+	if err := raw.Control(func(fd uintptr) { fnErr = fn(int(fd)) }); err != nil {
+		return err
+	}
+	return fnErr
 }

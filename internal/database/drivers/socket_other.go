@@ -4,8 +4,8 @@ package drivers
 
 import "net"
 
-// setUserTimeout does nothing, because only Linux has TCP_USER_TIMEOUT. It returns true so that
-// keepalives are still enabled, although they can't detect a host that disappears during a request.
-func setUserTimeout(*net.TCPConn) bool {
-	return true
+// setTimeouts only enables keepalives, because TCP_USER_TIMEOUT is specific to Linux. Keepalives
+// can't detect a host that disappears during a request.
+func setTimeouts(conn *net.TCPConn) error {
+	return enableKeepAlive(conn)
 }

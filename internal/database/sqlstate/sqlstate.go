@@ -112,8 +112,10 @@ func Fault(err error) idempotency.Fault {
 		return database
 	}
 
-	// An unknown class yields the zero value, which is FaultHandler.
-	return faults[class(code)]
+	if fault, ok := faults[class(code)]; ok {
+		return fault
+	}
+	return handler
 }
 
 // Of returns the SQLSTATE of a PostgreSQL or MySQL error, or "" for other errors.

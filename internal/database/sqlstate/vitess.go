@@ -54,7 +54,8 @@ const secondShardText = "multi-db transaction attempted"
 // Explain adds advice to the error that vtgate returns when a handler touches a second shard. It
 // returns other errors unchanged.
 func Explain(err error) error {
-	if strings.Contains(vitessText(err), secondShardText) && Fault(err) == handler {
+	text, ok := vitessText(err)
+	if ok && strings.Contains(text, secondShardText) && Fault(err) == handler {
 		return fmt.Errorf("the handler used a second shard or keyspace; "+
 			"use only rows on the shard of its claim: %w", err)
 	}
@@ -64,8 +65,8 @@ func Explain(err error) error {
 // vitessFault classifies an error that Vitess itself raised. The fault is meaningful only if
 // isKnown is true.
 func vitessFault(err error) (fault idempotency.Fault, isKnown bool) {
-	text := vitessText(err)
-	if text == "" {
+	text, ok := vitessText(err)
+	if !ok {
 		return handler, false
 	}
 
@@ -84,16 +85,16 @@ func vitessFault(err error) (fault idempotency.Fault, isKnown bool) {
 	}
 }
 
-// vitessText returns err's message if Vitess may have raised the error, and "" otherwise. It cuts
+// vitessText returns err's message if Vitess may have raised the error. It cuts
 // off the quoted statement and its values, which could match a pattern by accident.
-func vitessText(err error) string {
+func vitessText(err error) (string, bool) {
 	number, _ := drivers.MySQLCode(err)
 	switch number {
 	case vitessUnknown, vitessExhausted, vitessInterrupted, vitessInternal:
 		text, _, _ := strings.Cut(err.Error(), "Sql: ")
-		return text
+		return text, true
 	default:
-		return ""
+		return "", false
 	}
 }
 

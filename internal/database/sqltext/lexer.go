@@ -27,7 +27,11 @@ func (l lexer) tokens(text string) iter.Seq[string] {
 
 		for rest != "" {
 			var token string
-			token, rest = l.next(rest, expectsName)
+			if expectsName {
+				token, rest = l.nextName(rest)
+			} else {
+				token, rest = l.next(rest)
+			}
 			if token == "" {
 				continue
 			}
@@ -43,15 +47,11 @@ func (l lexer) tokens(text string) iter.Seq[string] {
 }
 
 // next consumes at least one byte from the start of text. The token is empty if the consumed part
-// is to be skipped. Quoted text counts as a token only if expectsName is true.
-func (l lexer) next(text string, expectsName bool) (token, rest string) {
+// is to be skipped.
+func (l lexer) next(text string) (token, rest string) {
 	switch {
 	case text[0] == ';' || text[0] == '(':
 		return text[:1], text[1:]
-
-	case expectsName && strings.ContainsAny(text[:1], quotes):
-		rest = l.skip(text)
-		return strings.TrimSuffix(text, rest), rest
 
 	case l.syntax == PostgreSQL && strings.HasPrefix(text, "e'"):
 		// In an E'...' string, backslashes are escapes regardless of the session's settings.
@@ -63,6 +63,16 @@ func (l lexer) next(text string, expectsName bool) (token, rest string) {
 		return text[:length], text[length:]
 	}
 	return "", l.skip(text)
+}
+
+// nextName is like next, but also returns quoted text as a token.
+func (l lexer) nextName(text string) (token, rest string) {
+	if !strings.ContainsAny(text[:1], quotes) {
+		return l.next(text)
+	}
+
+	rest = l.skip(text)
+	return strings.TrimSuffix(text, rest), rest
 }
 
 // skip returns what follows the comment or quoted text at the start of text. If there is neither,

@@ -35,8 +35,8 @@ func NoteTx(ctx context.Context) (end func()) {
 	}
 
 	id := messageIDOf(ctx)
-	addOpenTxs(id, 1)
-	return sync.OnceFunc(func() { addOpenTxs(id, -1) })
+	addOpenTx(id)
+	return sync.OnceFunc(func() { removeOpenTx(id) })
 }
 
 // HasOpenTx reports whether a transaction recorded by [NoteTx] is still open for ctx's message.
@@ -55,11 +55,18 @@ func messageIDOf(ctx context.Context) messageID {
 	return messageID{goroutine: goroutineID()}
 }
 
-func addOpenTxs(id messageID, delta int) {
+func addOpenTx(id messageID) {
 	outerTxs.mu.Lock()
 	defer outerTxs.mu.Unlock()
 
-	outerTxs.counts[id] += delta
+	outerTxs.counts[id]++
+}
+
+func removeOpenTx(id messageID) {
+	outerTxs.mu.Lock()
+	defer outerTxs.mu.Unlock()
+
+	outerTxs.counts[id]--
 	if outerTxs.counts[id] == 0 {
 		delete(outerTxs.counts, id)
 	}

@@ -130,14 +130,9 @@ func NoteMessage(miss handlerctx.Miss) {
 
 // noteByStack searches the stack for a watched handler, and adds op to that handler's findings.
 func noteByStack(op operation, text string) (isInHandler bool) {
-	if runningHandlers.Load() == 0 {
+	isSampled := takeSample()
+	if !isSampled {
 		return false
-	}
-	if thoroughHandlers.Load() == 0 {
-		remaining := skipsLeft.Add(-1)
-		if remaining >= 0 {
-			return false
-		}
 	}
 
 	var buffer [maxDepth]uintptr
@@ -150,19 +145,37 @@ func noteByStack(op operation, text string) (isInHandler bool) {
 		return false
 	}
 
+	op.isWrite = op.pool != nil && op.pool.Syntax().Effects(text).Writes
+	addFinding(op, callers)
+	return true
+}
+
+// takeSample counts an operation, and reports whether its stack should be searched.
+func takeSample() bool {
+	if runningHandlers.Load() == 0 {
+		return false
+	}
+	if thoroughHandlers.Load() > 0 {
+		return true
+	}
+
+	remaining := skipsLeft.Add(-1)
+	return remaining < 0
+}
+
+// addFinding records where the current goroutine's handler performed op, if this is the first time.
+func addFinding(op operation, callers []uintptr) {
 	found := takeFindings()
 	if found == nil {
 		found = findings{}
 	}
 
-	op.isWrite = op.pool != nil && op.pool.Syntax().Effects(text).Writes
-	if found[op] == "" {
-		// Without the copy, buffer would escape to the heap on every search.
+	if _, isKnown := found[op]; !isKnown {
+		// Without the copy, noteByStack's buffer would escape to the heap on every search.
 		found[op] = userLocation(slices.Clone(callers))
 	}
 
 	putFindings(found)
-	return true
 }
 
 // takeFindings removes and returns the current goroutine's findings, or nil if it has none.
@@ -179,15 +192,16 @@ func takeFindings() findings {
 	return found
 }
 
-// putFindings stores the current goroutine's findings. It must follow a call to [takeFindings], or
-// the goroutine could be counted twice.
+// putFindings stores the current goroutine's findings.
 func putFindings(found findings) {
 	if found == nil {
 		return
 	}
 
-	findingsCount.Add(1)
-	findingsByGoroutine.Store(goroutineID(), found)
+	_, isReplaced := findingsByGoroutine.Swap(goroutineID(), found)
+	if !isReplaced {
+		findingsCount.Add(1)
+	}
 }
 
 // reportFindings reports everything except reads from other pools, which are harmless.
