@@ -55,8 +55,7 @@ func AddOrderedBatchHandler(
 	subscriber message.Subscriber,
 	handle func(msgs []*message.Message) error,
 ) *message.Handler {
-	handler := batch.NewHandler(name, handle, router.Logger())
-	handler.IsOrdered = true
+	handler := batch.NewOrderedHandler(name, handle, router.Logger())
 	return addToRouter(router, name, topic, subscriber, handler)
 }
 

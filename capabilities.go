@@ -50,36 +50,47 @@ type storeCapabilities struct {
 	failureLog FailureLog
 }
 
-// findCapabilities looks up the store's optional interfaces and logs any that are missing. It never
-// rejects a store, because deduplication works without them.
-func (c *config) findCapabilities(store Store) storeCapabilities {
-	operator, hasOperator := capability[Operator](store)
-	ledger, hasLedger := capability[CallLedger](store)
-	failureLog, hasFailureLog := capability[FailureLog](store)
-
-	var missing []string
-	if !hasOperator {
-		missing = append(missing, "Operator (no retention, and no recovery of stored messages)")
-	}
-	if !hasLedger {
-		missing = append(missing, "CallLedger (no Call.Once)")
-	}
-	if !hasFailureLog {
-		missing = append(missing, "FailureLog (no saved errors)")
-	}
-
-	line := "idempotency: the store lacks " + strings.Join(missing, ", ") +
-		"; if it wraps another, add the method Unwrap() idempotency.Store"
-	fields := watermill.LogFields{"type": fmt.Sprintf("%T", store)}
-
-	if c.retention != nil && !hasOperator {
-		label := logs.NoOperator(hasLedger, hasFailureLog)
-		c.logger.Error(logs.Mistake(label, line), errors.New("WithRetention has no effect"), fields)
-	} else if len(missing) > 0 {
-		c.logger.Info(line, fields)
-	}
+func findCapabilities(store Store) storeCapabilities {
+	operator, _ := capability[Operator](store)
+	ledger, _ := capability[CallLedger](store)
+	failureLog, _ := capability[FailureLog](store)
 
 	return storeCapabilities{operator: operator, ledger: ledger, failureLog: failureLog}
+}
+
+// missingCapabilities describes each interface that the store lacks.
+func (s storeCapabilities) missingCapabilities() []string {
+	var missing []string
+	if s.operator == nil {
+		missing = append(missing, logs.NoOperator)
+	}
+	if s.ledger == nil {
+		missing = append(missing, logs.NoCallLedger)
+	}
+	if s.failureLog == nil {
+		missing = append(missing, logs.NoFailureLog)
+	}
+	return missing
+}
+
+// logMissingCapabilities logs the optional interfaces that the store lacks. Such a store isn't
+// rejected, because deduplication works without them.
+func (a *assembler) logMissingCapabilities() {
+	missing := a.missingCapabilities()
+	if len(missing) == 0 {
+		return
+	}
+
+	label := logs.StoreLacks(missing...)
+	line := "idempotency: the store lacks " + strings.Join(missing, ", ") +
+		"; if it wraps another, add the method Unwrap() idempotency.Store"
+	fields := watermill.LogFields{"type": fmt.Sprintf("%T", a.store)}
+
+	if a.retention != nil && a.operator == nil {
+		a.logger.Error(logs.Mistake(label, line), errors.New("WithRetention has no effect"), fields)
+		return
+	}
+	a.logger.Info(line, fields)
 }
 
 // logMissingTxCapabilities logs the optional interfaces that tx lacks. It stays quiet if tx is a

@@ -23,26 +23,25 @@ type sizeAdvisor struct {
 	small      smallBatchStreak
 }
 
-// observe records a batch that has ended. It returns a line to log at most once, and an empty
-// string otherwise.
-func (a *sizeAdvisor) observe(b *batch, members []*Member) (advice string) {
+// observe records a batch that has ended. It has advice to log at most once.
+func (a *sizeAdvisor) observe(b *batch, members []*Member) (advice string, hasAdvice bool) {
 	if a.hasAdvised {
-		return ""
+		return "", false
 	}
 
-	areKeptApart := a.single.observe(b, len(members))
-	if areKeptApart {
+	a.single.add(b, len(members))
+	if a.single.showsBusyHandler() {
 		a.hasAdvised = true
-		return singleEventAdvice(members[0])
+		return singleEventAdvice(members[0]), true
 	}
 
-	hasBacklog := a.small.observe(members)
-	if hasBacklog {
+	a.small.add(members)
+	if a.small.showsBacklog() {
 		a.hasAdvised = true
-		return smallBatchAdvice(members[0])
+		return smallBatchAdvice(members[0]), true
 	}
 
-	return ""
+	return "", false
 }
 
 func singleEventAdvice(m *Member) string {
@@ -77,31 +76,28 @@ type singleEventStreak struct {
 	hasWaited bool
 }
 
-// observe records a batch that has ended, and reports whether the subscriber appears to keep events
-// from sharing a batch.
-func (s *singleEventStreak) observe(b *batch, events int) (areKeptApart bool) {
+// add records a batch that has ended. A streak that is broken or complete starts over.
+func (s *singleEventStreak) add(b *batch, events int) {
 	if events > 1 {
-		s.batches = 0
-		return false
+		*s = singleEventStreak{}
+		return
 	}
 
-	if s.batches == 0 {
+	if s.batches == 0 || s.batches == limits.SmallBatchStreak {
 		*s = singleEventStreak{since: b.beganAt}
 	}
 	s.batches++
 	s.busy += time.Since(b.beganAt)
 	s.hasWaited = s.hasWaited || b.hasWaited
+}
 
+// showsBusyHandler reports whether the streak is complete, and the handler ran for enough of it to
+// rule out low traffic.
+func (s *singleEventStreak) showsBusyHandler() bool {
 	if s.batches < limits.SmallBatchStreak {
 		return false
 	}
 
-	s.batches = 0
-	return s.wasHandlerBusy()
-}
-
-// wasHandlerBusy reports whether the handler ran for enough of the streak to rule out low traffic.
-func (s *singleEventStreak) wasHandlerBusy() bool {
 	quarter := time.Since(s.since) / 4
 
 	// With two messages in flight, a handler that has a backlog is hardly ever idle.
@@ -123,14 +119,11 @@ type smallBatchStreak struct {
 	queued int
 }
 
-// observe records a batch that has ended, and reports whether the subscriber has had enough events
-// for much larger batches.
-func (s *smallBatchStreak) observe(members []*Member) (hasBacklog bool) {
-	const minQueuedPerEvent = 4
-
+// add records a batch that has ended. A streak that is broken or complete starts over.
+func (s *smallBatchStreak) add(members []*Member) {
 	if len(members) > limits.SmallBatch || s.batches == limits.SmallBatchStreak {
 		*s = smallBatchStreak{}
-		return false
+		return
 	}
 
 	s.batches++
@@ -142,6 +135,12 @@ func (s *smallBatchStreak) observe(members []*Member) (hasBacklog bool) {
 			s.queued += keyQueue.Length()
 		}
 	}
+}
+
+// showsBacklog reports whether the streak is complete, and the subscriber had enough events for
+// much larger batches.
+func (s *smallBatchStreak) showsBacklog() bool {
+	const minQueuedPerEvent = 4
 
 	return s.batches == limits.SmallBatchStreak && s.queued >= minQueuedPerEvent*s.events
 }

@@ -64,7 +64,7 @@ func (r *Runner) Try(h *Handler, m *Member) Result {
 	if handlerctx.From(ctx).IsRunning() {
 		return m.result
 	}
-	if r.Turns.IsOneByOne {
+	if r.Turns.IsOneByOne() {
 		return m.result
 	}
 
@@ -96,7 +96,7 @@ func (r *Runner) Try(h *Handler, m *Member) Result {
 	if !hasTried {
 		m.slot.TakeBack()
 	}
-	r.waitForSoloPermit(h, m)
+	r.acquireSoloPermit(h, m)
 
 	return m.result
 }
@@ -143,10 +143,10 @@ func (r *Runner) rejoinWhileBlocked(h *Handler, m *Member) error {
 	return nil
 }
 
-// waitForSoloPermit limits how many of a handler's events run alone at the same time. A batch
+// acquireSoloPermit limits how many of a handler's events run alone at the same time. A batch
 // handler has hundreds of events in flight, so without a limit, batches and other handlers would
-// have to queue behind all of them for a connection.
-func (r *Runner) waitForSoloPermit(h *Handler, m *Member) {
+// have to queue behind all of them for a connection. [Member.Attempted] releases the permit.
+func (r *Runner) acquireSoloPermit(h *Handler, m *Member) {
 	// Without batches, this is an ordinary handler, whose events may be waiting for different
 	// databases and shouldn't hold each other up.
 	if h.isUnsupported.Load() {

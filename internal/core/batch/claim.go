@@ -18,39 +18,44 @@ type unsupportedError struct {
 	error
 }
 
-// claimEvents asks the store to begin a transaction and claim all the members' events in it. If any
-// of them have already been processed, it returns their existing claims instead of a transaction.
+// claimResult is the store's response to a batch of claims. It has either a transaction that
+// contains all the claims, or the existing claims of the events that were already processed.
+type claimResult struct {
+	tx         transaction.Tx
+	duplicates []*event.Record
+}
+
+func (c claimResult) isClaimed() bool {
+	return c.tx != nil
+}
+
+// claimEvents asks the store to begin a transaction and claim all the members' events in it.
 func (r *Runner) claimEvents(
 	ctx context.Context,
 	h *Handler,
 	members []*Member,
 	watch *progress.Watch,
-) (tx transaction.Tx, duplicates []*event.Record, err error) {
+) (claimResult, error) {
+	var result claimResult
+	var err error
 	watch.Measure(ctx, progress.PhaseClaim, nil, func() {
-		tx, duplicates, err = r.claimWithHint(ctx, h, members)
+		result, err = r.claimWithHint(ctx, h, members)
 	})
 	if errors.Is(err, errors.ErrUnsupported) {
-		return nil, nil, unsupportedError{error: err}
+		return claimResult{}, unsupportedError{error: err}
 	}
-	return tx, duplicates, err
+	return result, err
 }
 
 // claimWithHint calls the store, and tells it to check for duplicates first if the previous batch
 // had any. A single duplicate would waste the inserts for all the events, whereas a wrong hint only
 // costs a short transaction that writes nothing.
-func (r *Runner) claimWithHint(
-	ctx context.Context,
-	h *Handler,
-	members []*Member,
-) (transaction.Tx, []*event.Record, error) {
+func (r *Runner) claimWithHint(ctx context.Context, h *Handler, members []*Member) (claimResult, error) {
 	// A later round for the same members neither uses nor updates the hint, since their duplicates
 	// have already been taken out.
-	isFirstClaim := false
+	isFirstClaim := slices.ContainsFunc(members, func(m *Member) bool { return !m.hasTriedClaim })
 	for _, m := range members {
-		if !m.hasTriedClaim {
-			m.hasTriedClaim = true
-			isFirstClaim = true
-		}
+		m.hasTriedClaim = true
 	}
 
 	if isFirstClaim && h.hadDuplicates.Load() {
@@ -61,7 +66,7 @@ func (r *Runner) claimWithHint(
 	if isFirstClaim {
 		h.hadDuplicates.Store(len(duplicates) > 0)
 	}
-	return tx, duplicates, err
+	return claimResult{tx: tx, duplicates: duplicates}, err
 }
 
 // withGates asks the store to check, along with the claims, which events have to wait behind a

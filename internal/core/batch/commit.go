@@ -3,6 +3,7 @@ package batch
 import (
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -14,13 +15,19 @@ import (
 // ordering key, the later round depends on the commit, and doesn't call the handler until the
 // commit has succeeded.
 type commit struct {
-	// isInProgress allows other rounds to depend on the commit. It's set just before COMMIT, and
-	// cleared by a round that sees the commit fail or take too long.
-	isInProgress atomic.Bool
+	// acceptsDependents allows other rounds to depend on the commit. It's set just before COMMIT,
+	// and cleared by a round that sees the commit fail or take too long.
+	acceptsDependents atomic.Bool
 
 	// hasSucceeded may only be read once ended is closed.
 	hasSucceeded bool
 	ended        chan struct{}
+}
+
+// succeedsWithin waits for the commit, and returns false if it fails or the timeout expires first.
+func (c *commit) succeedsWithin(timeout time.Duration) bool {
+	hasEnded := wait.ClosesWithin(c.ended, timeout)
+	return hasEnded && c.hasSucceeded
 }
 
 // tryEnter records that the event is the round's next member. It returns false if the event would
@@ -35,7 +42,7 @@ func (p *position) tryEnter(rd *round) bool {
 		switch {
 		case previous == rd.commit:
 			// The previous event is ahead of this one in the same round.
-		case previous != nil && previous.isInProgress.Load():
+		case previous != nil && previous.acceptsDependents.Load():
 			rd.addDependency(previous)
 		default:
 			return false
@@ -57,11 +64,10 @@ func (rd *round) addDependency(c *commit) {
 // have been parked after this round's claim checked for parked events.
 func (rd *round) waitForDependencies() bool {
 	for _, c := range rd.dependencies {
-		hasEnded := wait.ClosesWithin(c.ended, limits.PreviousBatchWait)
-		if !hasEnded || !c.hasSucceeded {
+		if !c.succeedsWithin(limits.PreviousBatchWait) {
 			// Make the next round leave out the events behind this commit, so that the rest can
 			// proceed.
-			c.isInProgress.Store(false)
+			c.acceptsDependents.Store(false)
 			return false
 		}
 	}

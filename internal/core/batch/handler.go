@@ -57,6 +57,17 @@ func NewHandler(name string, handle func([]*message.Message) error, routerLogger
 	return &Handler{name: name, handle: handle, routerLogger: routerLogger}
 }
 
+// NewOrderedHandler is like [NewHandler], but lets events with the same ordering key share a batch.
+func NewOrderedHandler(
+	name string,
+	handle func([]*message.Message) error,
+	routerLogger watermill.LoggerAdapter,
+) *Handler {
+	h := NewHandler(name, handle, routerLogger)
+	h.IsOrdered = true
+	return h
+}
+
 // Middleware attaches the handler to each message's context, where the delivery finds it with
 // [HandlerOf]. It must run outside the transaction, as it does with Install.
 func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {

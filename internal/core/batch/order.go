@@ -139,8 +139,11 @@ func (p *position) endAfterAck() {
 	case <-time.After(limits.PreviousBatchWait):
 	}
 
-	isSettled := p.arrival.IsAcked() && p.isFirst()
-	p.own.end(isSettled)
+	if p.arrival.IsAcked() && p.isFirst() {
+		p.own.settle()
+	} else {
+		p.own.abandon()
+	}
 }
 
 // isFirst reports whether all the earlier events are settled.
@@ -214,18 +217,22 @@ func (p *position) yieldToOtherKeys(ctx context.Context) {
 
 // settle records that the event and all those before it have a committed claim or an ack.
 func (p *position) settle() {
-	if p == nil {
-		return
+	if p != nil {
+		p.own.settle()
 	}
-
-	const isSettled = true
-	p.own.end(isSettled)
 }
 
-// end unblocks the next event. Only the first call has an effect.
-func (s *eventStatus) end(isSettled bool) {
+// settle lets the next event proceed, unless the status has already ended.
+func (s *eventStatus) settle() {
 	s.endOnce.Do(func() {
-		s.isSettled.Store(isSettled)
+		s.isSettled.Store(true)
+		close(s.ended)
+	})
+}
+
+// abandon makes the next event give up waiting, unless the status has already ended.
+func (s *eventStatus) abandon() {
+	s.endOnce.Do(func() {
 		close(s.ended)
 	})
 }

@@ -57,9 +57,11 @@ func (p *Probe) beforeBegin(q *queue, b *batch) {
 		p.OnJoin()
 	}
 
+	const pollInterval = time.Millisecond
+
 	began := time.Now()
 	for q.memberCount(b) < p.Size && time.Since(began) < limits.PreviousBatchWait {
-		wait.Sleep(context.Background(), time.Millisecond)
+		wait.Sleep(context.Background(), pollInterval)
 	}
 }
 

@@ -28,7 +28,8 @@ type queue struct {
 
 // batch is a group of events, called its members, that try to commit in one transaction.
 type batch struct {
-	// members and previous are set to nil when the batch begins.
+	// members and previous are set to nil when the batch begins, so that old batches can be garbage
+	// collected.
 	members  []*Member
 	previous *batch
 
@@ -99,17 +100,17 @@ func (q *queue) begin(b *batch) []*Member {
 
 // end records that a batch has finished, and lets the next one begin. It returns the
 // [sizeAdvisor]'s advice, if there is any.
-func (q *queue) end(b *batch, members []*Member) (advice string) {
+func (q *queue) end(b *batch, members []*Member) (advice string, hasAdvice bool) {
 	q.mu.Lock()
 	q.running--
-	advice = q.advisor.observe(b, members)
+	advice, hasAdvice = q.advisor.observe(b, members)
 	q.mu.Unlock()
 
 	// Wake the next batch last. Go's scheduler favors the most recently woken goroutine, and the
 	// database is idle until the next batch runs.
 	b.letNextBegin()
 
-	return advice
+	return advice, hasAdvice
 }
 
 // memberCount returns the size of a batch that hasn't begun yet.
@@ -130,7 +131,7 @@ func messageSize(msg *message.Message) int {
 
 // acceptsLocked reports whether a message of the given size can still join the batch.
 func (b *batch) acceptsLocked(size int) bool {
-	hasBegun := b.members == nil
+	hasBegun := wait.IsClosed(b.begun)
 	isFull := len(b.members) == limits.MaxBatchEvents || b.bytes+size > limits.MaxBatchBytes
 	return !hasBegun && !isFull
 }

@@ -37,7 +37,7 @@ func (r *Runner) runRounds(h *Handler, members []*Member, letNextBegin func()) e
 	defer endTurn()
 
 	for len(members) > 0 {
-		rd := newRound(members)
+		rd := selectRound(members)
 
 		if len(rd.fresh) == 0 {
 			rd.skipDuplicates()
@@ -67,13 +67,14 @@ func (r *Runner) runTransaction(h *Handler, rd *round, letNextBegin func()) erro
 	}
 	defer watch.StopWaiting()
 
-	tx, duplicates, err := r.claimEvents(claimCtx, h, rd.fresh, watch)
+	claimed, err := r.claimEvents(claimCtx, h, rd.fresh, watch)
 	if err != nil {
 		return err
 	}
-	if tx == nil {
-		return r.recordDuplicates(rd.members, duplicates, watch.Took)
+	if !claimed.isClaimed() {
+		return r.recordDuplicates(rd.members, claimed.duplicates, watch.Took)
 	}
+	tx := claimed.tx
 
 	areAdmitted := rd.admitOrRollBack(claimCtx, tx)
 	if !areAdmitted {
@@ -84,7 +85,7 @@ func (r *Runner) runTransaction(h *Handler, rd *round, letNextBegin func()) erro
 	w := r.newWork(handlerCtx, h, tx, rd.fresh)
 	if canOverlapCommit(h, tx) {
 		w.beforeCommit = func() {
-			rd.commit.isInProgress.Store(true)
+			rd.commit.acceptsDependents.Store(true)
 			letNextBegin()
 		}
 	}
@@ -100,8 +101,8 @@ func (r *Runner) runTransaction(h *Handler, rd *round, letNextBegin func()) erro
 	return nil
 }
 
-// newRound selects the members that can share a transaction, and gives the others a verdict.
-func newRound(members []*Member) *round {
+// selectRound selects the members that can share a transaction, and gives the others a verdict.
+func selectRound(members []*Member) *round {
 	rd := &round{
 		members: make([]*Member, 0, len(members)),
 		fresh:   make([]*Member, 0, len(members)),
@@ -141,8 +142,7 @@ func (rd *round) skipDuplicates() {
 }
 
 // admitOrRollBack reports whether the handler may get all the fresh members. If not, it rolls back
-// to release their claims. Only the refused members leave the batch, or a single parked ordering
-// key would break up every batch until an operator dealt with it.
+// to release their claims. The rollback is deferred so that it also follows a panic.
 func (rd *round) admitOrRollBack(ctx context.Context, tx transaction.Tx) (areAdmitted bool) {
 	defer func() {
 		if !areAdmitted {
@@ -151,6 +151,13 @@ func (rd *round) admitOrRollBack(ctx context.Context, tx transaction.Tx) (areAdm
 		}
 	}()
 
+	return rd.admit()
+}
+
+// admit gives a verdict to each fresh member that the handler must not get, and reports whether the
+// round can go ahead. Only the refused members leave the batch, or a single parked ordering key
+// would break up every batch until an operator dealt with it.
+func (rd *round) admit() bool {
 	if !rd.waitForDependencies() {
 		return false
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 var errGoexit = errors.New("the handler left by runtime.Goexit")
@@ -26,8 +25,8 @@ func (r *Runner) runBatch(h *Handler, b *batch, members []*Member) {
 
 	waitForLending := b.lendSlots(members)
 
-	// After a failure, the event that caused it is among remaining[:suspects]. No search is in
-	// progress unless suspects is positive.
+	// After a failure, the event that caused it is among remaining[:suspects]. The search ends when
+	// no suspects are left.
 	remaining := members
 	suspects := 0
 
@@ -44,7 +43,7 @@ func (r *Runner) runBatch(h *Handler, b *batch, members []*Member) {
 		if err := r.runPart(h, part, letNextBegin); err != nil {
 			suspects = r.handleFailure(h, b, part, began, err)
 		} else {
-			suspects -= len(part)
+			suspects = max(suspects-len(part), 0)
 		}
 
 		waitForLending()
@@ -98,7 +97,7 @@ func (r *Runner) handleFailure(h *Handler, b *batch, part []*Member, began time.
 		r.logFailure(h, b, part, err)
 	}
 
-	return h.countFailure(part, time.Since(began))
+	return h.chargeAndEvict(part, time.Since(began))
 }
 
 // disableBatches makes the handler's events run alone from now on, and logs the reason once.
@@ -133,9 +132,9 @@ func (r *Runner) logFailure(h *Handler, b *batch, part []*Member, err error) {
 	r.Logger.Info("idempotency: batch failed; its events run again in smaller ones", fields)
 }
 
-// countFailure charges a failed part to its members. Those that the search has already delayed too
-// much leave to run alone, and countFailure returns how many stay.
-func (h *Handler) countFailure(part []*Member, took time.Duration) (suspects int) {
+// chargeAndEvict charges a failed part to its members. Those that the search has already delayed
+// too much leave to run alone, and chargeAndEvict returns how many stay.
+func (h *Handler) chargeAndEvict(part []*Member, took time.Duration) (suspects int) {
 	// Every full second counts as another failure, so that the search doesn't sit through a long
 	// timeout over and over.
 	cost := 1 + int(took/time.Second)
@@ -172,20 +171,26 @@ func (b *batch) releaseDecided(members []*Member) (remaining []*Member) {
 	}
 	b.hasProgressed.Store(true)
 
-	for range soloAttempts {
-		if !wait.ClosesWithin(attempted, limits.PreviousBatchWait) {
-			break
-		}
-		b.hasProgressed.Store(true)
-	}
-
+	b.waitForSoloAttempts(attempted, soloAttempts)
 	return remaining
+}
+
+// waitForSoloAttempts waits for count signals on attempted, and gives up if one takes too long.
+func (b *batch) waitForSoloAttempts(attempted <-chan struct{}, count int) {
+	for range count {
+		select {
+		case <-attempted:
+			b.hasProgressed.Store(true)
+		case <-time.After(limits.PreviousBatchWait):
+			return
+		}
+	}
 }
 
 // endBatch lets the next batch begin, and logs advice if the handler's batches stay small.
 func (r *Runner) endBatch(h *Handler, b *batch, members []*Member) {
-	advice := h.queue.end(b, members)
-	if advice != "" {
+	advice, hasAdvice := h.queue.end(b, members)
+	if hasAdvice {
 		r.Logger.Info(advice, h.logFields(members[0].Claim.SubscriberID))
 	}
 }

@@ -15,13 +15,13 @@ type Store interface {
 
 // OwnInterface is like the type assertion store.(I), but fails if the methods may have been
 // promoted from an embedded store. A promoted ClaimBatch would bypass the wrapper's own Claim.
-func OwnInterface[I, S any](store S) (I, bool) {
+func OwnInterface[I any](store any) (I, bool) {
 	if embedsImplementation(reflect.TypeOf(store), reflect.TypeFor[I]()) {
 		var zero I
 		return zero, false
 	}
 
-	own, ok := any(store).(I)
+	own, ok := store.(I)
 	return own, ok
 }
 

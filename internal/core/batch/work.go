@@ -85,13 +85,9 @@ func (*work) Admit() error {
 
 // Handle implements [transaction.Work] by calling the user's handler with all the messages.
 func (w *work) Handle(first *handlerctx.Context) ([]*message.Message, error) {
-	// If the handler panics, the contexts still have to end before the rollback, or a goroutine
-	// that the handler started could write through the pool. The error from ending them is ignored,
-	// since the panic already fails the batch.
-	defer func() {
-		const hasSucceeded = false
-		_ = w.endContexts(hasSucceeded)
-	}()
+	// If the handler fails or panics, the contexts still have to end before the rollback, or a
+	// goroutine that the handler started could write through the pool.
+	defer w.abortContexts()
 
 	msgs := make([]*message.Message, len(w.events))
 	for i := range w.events {
@@ -105,12 +101,11 @@ func (w *work) Handle(first *handlerctx.Context) ([]*message.Message, error) {
 			return w.handler.handle(msgs)
 		})
 	})
-
-	rollbackCause := w.endContexts(handlerErr == nil)
 	if handlerErr != nil {
 		return nil, handlerErr
 	}
-	return nil, rollbackCause
+
+	return nil, w.completeContexts()
 }
 
 // Prepare implements [transaction.Work]. A batch handler returns no messages, so there are none to
@@ -132,9 +127,22 @@ func (w *work) Prepare([]*message.Message) ([]*message.Message, error) {
 	return nil, nil
 }
 
-// endContexts detaches every event's context from the transaction. It returns an error if the
-// handler marked any of the contexts for rollback, or nacked a message.
-func (w *work) endContexts(hasSucceeded bool) error {
+// abortContexts detaches every event's context from the transaction. It has no effect after
+// completeContexts.
+func (w *work) abortContexts() {
+	const hasSucceeded = false
+
+	for i := range w.events {
+		// The batch has already failed, so it needs no other reason to roll back.
+		_ = w.events[i].ctx.End(hasSucceeded)
+	}
+}
+
+// completeContexts detaches every event's context after the handler has returned nil. It returns an
+// error if the handler marked any of the contexts for rollback, or nacked a message.
+func (w *work) completeContexts() error {
+	const hasSucceeded = true
+
 	var firstErr error
 	for i := range w.events {
 		e := &w.events[i]

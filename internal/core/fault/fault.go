@@ -22,7 +22,8 @@ const (
 	Unclear
 )
 
-// These are the kinds that the middleware determines without asking the store.
+// These are the kinds that the middleware determines without asking the store. They're numbered
+// apart from the store's kinds so that the two sets don't overlap.
 const (
 	// Message means that the message can never succeed.
 	Message Kind = iota + 100

@@ -77,8 +77,8 @@ func WithCallID(id fmt.Stringer, err error) error {
 // callPattern matches the prefix that [WithCallID] adds, and captures the quoted "name/key".
 var callPattern = regexp.MustCompile(`call ("(?:[^"\\]|\\.)*/(?:[^"\\]|\\.)*"): `)
 
-// ParseCallID returns the call ID that [WithCallID] added to a stored error, or "" if there is none. The
-// result is a best guess, since a handler's own error could contain similar text.
+// ParseCallID returns the call ID that [WithCallID] added to a stored error, or "" if there is
+// none. The result is a best guess, since a handler's own error could contain similar text.
 func ParseCallID(text string) string {
 	matches := callPattern.FindAllStringSubmatch(text, -1)
 	if len(matches) == 0 {

@@ -18,6 +18,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
+// allEvents is the event ID that makes [FailureLog.Sweep] check every event.
+const allEvents = ""
+
 const notSavedMessage = "idempotency: operators cannot see why the event failed, because its error was not saved"
 
 var errSlowSave = errors.New("the database is too slow; read the event's error in the log")
@@ -85,10 +88,10 @@ func (f *Failures) Listen(ctx context.Context, result event.Result) {
 
 // Run sweeps periodically until ctx is canceled.
 func (f *Failures) Run(ctx context.Context, _ iter.Seq[string]) {
-	wait.Every(ctx, limits.LeftoversInterval, func() {
+	wait.Every(ctx, limits.FailureSweepInterval, func() {
 		isDue := f.isSweepDue.Swap(false)
 		if isDue {
-			f.sweep(ctx, "")
+			f.sweep(ctx, allEvents)
 		}
 	})
 }
@@ -98,9 +101,8 @@ func (f *Failures) Flush() error {
 	ctx, cancel := context.WithTimeout(context.Background(), limits.LastSaveWait)
 	defer cancel()
 
-	// Always passing 1 as the retry number keeps the polling interval from growing.
 	for len(f.activeSaves) > 0 {
-		if !wait.Backoff(ctx, limits.FirstBackoff, 1) {
+		if !wait.SleepWithJitter(ctx, limits.FlushPollInterval) {
 			return fmt.Errorf("%s: %w", notSavedMessage, errSlowSave)
 		}
 	}
@@ -160,11 +162,7 @@ func (f *Failures) save(ctx context.Context, result event.Result) {
 		defer close(done)
 		defer func() { <-f.activeSaves }()
 
-		ctx, cancel := context.WithTimeout(ctx, limits.BackgroundTimeout)
-		defer cancel()
-
-		err := fault.Guard(func() error { return f.log.Save(ctx, key, result.Topic, result.Outcome, text) })
-		if err != nil {
+		if err := f.write(ctx, key, result, text); err != nil {
 			f.logger.Error(notSavedMessage, err, result.Fields())
 		}
 	}()
@@ -176,11 +174,19 @@ func (f *Failures) save(ctx context.Context, result event.Result) {
 	}
 }
 
+// write calls [FailureLog.Save] with a time limit, and returns a panic as an error.
+func (f *Failures) write(ctx context.Context, key event.Key, result event.Result, text string) error {
+	ctx, cancel := context.WithTimeout(ctx, limits.BackgroundTimeout)
+	defer cancel()
+
+	return fault.Guard(func() error { return f.log.Save(ctx, key, result.Topic, result.Outcome, text) })
+}
+
 // rememberKey adds key to savedKeys. It occasionally empties the set to bound memory, which leaves
 // the forgotten errors to the periodic sweep.
 func (f *Failures) rememberKey(key event.Key) {
 	count := f.saveCount.Add(1)
-	if count%limits.MaxRedelivered == 0 {
+	if count%limits.MaxRememberedSaves == 0 {
 		f.savedKeys.Clear()
 	}
 	f.savedKeys.Store(key, nil)

@@ -64,7 +64,7 @@ func (r *Retention) Listen(_ context.Context, result event.Result) {
 
 // Run periodically starts any purges that are due, until ctx is canceled.
 func (r *Retention) Run(ctx context.Context, subscriberIDs iter.Seq[string]) {
-	wait.Every(ctx, limits.FirstPurgeDelay, func() { //nolint:contextcheck // A purge outlives the router.
+	wait.Every(ctx, limits.PurgeCheckInterval, func() { //nolint:contextcheck // A purge outlives the router.
 		for id := range subscriberIDs {
 			r.purgeIfDue(id, triggerTimer)
 		}
@@ -96,14 +96,7 @@ func (r *Retention) purge(subscriberID string, run purgeRun) {
 
 	for time.Now().Before(run.nextPurgeAt) {
 		deadline := time.Now().Add(limits.BackgroundTimeout)
-		ctx, cancel := context.WithDeadline(context.Background(), deadline)
-
-		var deleted int64
-		err := fault.Guard(func() (err error) {
-			deleted, err = r.deleteExpired(ctx, subscriberID, run.deliveredAt)
-			return err
-		})
-		cancel()
+		deleted, err := r.runPass(subscriberID, run, deadline)
 		if err == nil {
 			return
 		}
@@ -123,19 +116,33 @@ func (r *Retention) purge(subscriberID string, run purgeRun) {
 	r.purgeIfDue(subscriberID, triggerTimer)
 }
 
+// runPass deletes expired claims until the deadline. It returns how many it deleted even if it
+// fails.
+func (r *Retention) runPass(subscriberID string, run purgeRun, deadline time.Time) (int64, error) {
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
+	defer cancel()
+
+	var deleted int64
+	err := fault.Guard(func() (err error) {
+		deleted, err = r.deleteExpired(ctx, subscriberID, run)
+		return err
+	})
+	return deleted, err
+}
+
 // deleteExpired deletes the expired claims that are no longer needed to catch redeliveries, as
 // described at [Retention], and returns how many it deleted.
-func (r *Retention) deleteExpired(ctx context.Context, subscriberID string, deliveredAt time.Time) (int64, error) {
+func (r *Retention) deleteExpired(ctx context.Context, subscriberID string, run purgeRun) (int64, error) {
 	if r.wasActiveInMiddleThird(ctx, subscriberID) {
 		return r.Store.Purge(ctx, subscriberID, r.Period)
 	}
 
-	if deliveredAt.IsZero() {
+	if !run.hasDelivery {
 		return 0, nil
 	}
 
 	// Keep the claims that were less than a third of the period old at the time of the delivery.
-	olderThan := max(r.Period, time.Since(deliveredAt)+r.Period/3)
+	olderThan := max(r.Period, time.Since(run.deliveredAt)+r.Period/3)
 	return r.Store.Purge(ctx, subscriberID, olderThan)
 }
 
@@ -159,6 +166,8 @@ func (r *Retention) wasActiveInMiddleThird(ctx context.Context, subscriberID str
 		return err
 	})
 	if err != nil {
+		// The purge can go ahead without this proof, using the deliveries that this process has
+		// seen.
 		return false
 	}
 	return len(counts) == intervals && counts[middle] > 0

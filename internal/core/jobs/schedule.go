@@ -11,20 +11,23 @@ import (
 // be working.
 //
 // A delivery doesn't count right away, because it may be the first after an outage, with
-// redeliveries still to come. It's confirmed once the broker has had [limits.FirstPurgeDelay] to send
-// those.
+// redeliveries still to come. It's confirmed once the broker has had [limits.FirstPurgeDelay] to
+// send those.
 type purgeSchedule struct {
 	// mu guards all the fields below.
 	mu sync.Mutex
 
 	nextPurgeAt         time.Time
+	hasPendingDelivery  bool
 	pendingDeliveryAt   time.Time
 	confirmedDeliveryAt time.Time
 }
 
 // purgeRun describes a purge that has become due.
 type purgeRun struct {
-	// deliveredAt is the time of the last confirmed delivery, or zero if there hasn't been one.
+	// hasDelivery reports whether any delivery has been confirmed, and deliveredAt is the time of
+	// the last one.
+	hasDelivery bool
 	deliveredAt time.Time
 
 	// nextPurgeAt is when the following purge takes over.
@@ -42,24 +45,40 @@ func (s *purgeSchedule) advance(trigger purgeTrigger) (run purgeRun, isDue bool)
 	// but claims keep aging.
 	now := time.Now().Round(0)
 
-	if !s.pendingDeliveryAt.IsZero() && now.Sub(s.pendingDeliveryAt) >= limits.FirstPurgeDelay {
-		s.confirmedDeliveryAt = s.pendingDeliveryAt
-		s.pendingDeliveryAt = time.Time{}
-	}
-	if trigger == triggerDelivery && s.pendingDeliveryAt.IsZero() {
-		s.pendingDeliveryAt = now
-	}
-
+	s.updateDeliveriesLocked(trigger, now)
 	if now.Before(s.nextPurgeAt) {
 		return purgeRun{}, false
 	}
 
-	if s.nextPurgeAt.IsZero() {
+	s.scheduleNextLocked(now)
+	return purgeRun{
+		hasDelivery: !s.confirmedDeliveryAt.IsZero(),
+		deliveredAt: s.confirmedDeliveryAt,
+		nextPurgeAt: s.nextPurgeAt,
+	}, true
+}
+
+// updateDeliveriesLocked confirms the pending delivery once it's old enough, which makes room for
+// the next one.
+func (s *purgeSchedule) updateDeliveriesLocked(trigger purgeTrigger, now time.Time) {
+	if s.hasPendingDelivery && now.Sub(s.pendingDeliveryAt) >= limits.FirstPurgeDelay {
+		s.confirmedDeliveryAt = s.pendingDeliveryAt
+		s.hasPendingDelivery = false
+	}
+
+	if trigger == triggerDelivery && !s.hasPendingDelivery {
+		s.pendingDeliveryAt = now
+		s.hasPendingDelivery = true
+	}
+}
+
+func (s *purgeSchedule) scheduleNextLocked(now time.Time) {
+	isFirstPurge := s.nextPurgeAt.IsZero()
+	if isFirstPurge {
 		s.nextPurgeAt = now.Add(limits.FirstPurgeDelay)
 	} else {
 		s.nextPurgeAt = now.Add(limits.PurgeInterval)
 	}
-	return purgeRun{deliveredAt: s.confirmedDeliveryAt, nextPurgeAt: s.nextPurgeAt}, true
 }
 
 // purgeTrigger is the reason for checking whether a purge is due. Only a delivery shows that the

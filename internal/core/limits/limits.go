@@ -60,8 +60,8 @@ const (
 
 // Thresholds for reporting a problem.
 const (
-	// NoticeableWait is how long a message is held before the wait is logged. Deadlocks and connection
-	// pooler restarts are over sooner.
+	// NoticeableWait is how long a message is held before the wait is logged. Deadlocks and
+	// connection pooler restarts are over sooner.
 	NoticeableWait = time.Second
 
 	// SelfWaitInterval is how often the middleware checks whether a running handler is blocked on
@@ -132,6 +132,13 @@ const (
 
 	// MaxRedelivered limits how many failed or held events are tracked in memory.
 	MaxRedelivered = 10_000
+
+	// MaxRememberedSaves limits how many saved errors are tracked in memory.
+	MaxRememberedSaves = 10_000
+
+	// FailureSweepInterval is how often the middleware deletes saved errors whose events have since
+	// succeeded.
+	FailureSweepInterval = time.Minute
 )
 
 // Batch handlers.
@@ -168,8 +175,9 @@ const (
 	// its events.
 	SmallBatch = 32
 
-	// SmallBatchStreak is how many single events or small batches in a row a busy handler can get before
-	// that's logged. Events that arrive at random times would have formed a batch long before.
+	// SmallBatchStreak is how many single events or small batches in a row a busy handler can get
+	// before that's logged. Events that arrive at random times would have formed a batch long
+	// before.
 	SmallBatchStreak = 100
 )
 
@@ -240,6 +248,9 @@ const (
 	// CloseTimeout is how long to wait for the recovery of unpublished messages to stop, and then
 	// for the last acks. The wait for acks starts over once the running handlers have returned.
 	CloseTimeout = time.Second
+
+	// FlushPollInterval is how often a shutdown checks whether the remaining work has finished.
+	FlushPollInterval = 10 * time.Millisecond
 )
 
 // Messages that handlers return.
@@ -271,7 +282,7 @@ const (
 	DeletionBatch = 500
 
 	// LeftoversInterval is how often the middleware looks for messages that another instance stored
-	// but never published, and for saved errors whose events have since succeeded.
+	// but never published.
 	LeftoversInterval = time.Minute
 
 	// LeftoversBatch is how many events with unpublished messages are fetched at a time.
@@ -287,10 +298,12 @@ const (
 	// PurgeInterval is the time between deletions of old claims.
 	PurgeInterval = time.Hour
 
-	// FirstPurgeDelay is how long the broker gets to redeliver unacked events after an outage, before
-	// their claims can be deleted. It's also how often the middleware checks whether a purge is
-	// due.
+	// FirstPurgeDelay is how long the broker gets to redeliver unacked events after an outage,
+	// before their claims can be deleted.
 	FirstPurgeDelay = 10 * time.Minute
+
+	// PurgeCheckInterval is how often the middleware checks whether a purge is due.
+	PurgeCheckInterval = FirstPurgeDelay
 )
 
 // Health checks.
@@ -303,6 +316,10 @@ const (
 	// returning it to the broker. Most brokers redeliver within a minute, so by this time the event
 	// must have gone to another instance.
 	LatestRedelivery = 5 * time.Minute
+
+	// HoldSweepInterval is the minimum time between scans for events that have passed
+	// [LatestRedelivery].
+	HoldSweepInterval = time.Second
 )
 
 // Paused handlers.

@@ -1,5 +1,7 @@
 package logs
 
+import "strings"
+
 // Label identifies a mistake in the idempotency_wiring_mistake metric. Users match on labels in
 // their alerts, so a value must never change once it's released.
 type Label string
@@ -116,15 +118,14 @@ func UnusedID(found string) Label {
 	return Label("using the UUID although the message has " + found + ", so repeats may be processed twice")
 }
 
-// NoOperator returns the label for a store that can't delete old claims because it isn't an
-// Operator. The label also lists the other interfaces that the store lacks.
-func NoOperator(hasLedger, hasFailureLog bool) Label {
-	label := Label("the store lacks Operator (no retention, and no recovery of stored messages)")
-	if !hasLedger {
-		label += ", CallLedger (no Call.Once)"
-	}
-	if !hasFailureLog {
-		label += ", FailureLog (no saved errors)"
-	}
-	return label
+// These phrases describe a missing interface for [StoreLacks].
+const (
+	NoOperator   = "Operator (no retention, and no recovery of stored messages)"
+	NoCallLedger = "CallLedger (no Call.Once)"
+	NoFailureLog = "FailureLog (no saved errors)"
+)
+
+// StoreLacks returns the label for a store that lacks the given optional interfaces.
+func StoreLacks(missing ...string) Label {
+	return Label("the store lacks " + strings.Join(missing, ", "))
 }

@@ -42,7 +42,7 @@ func (t *Tracker) runScheduledDeletion() {
 // deletePublished deletes the stored messages that have been published, and reports whether others
 // are still being published.
 func (t *Tracker) deletePublished(ctx context.Context) (isPublishing bool, err error) {
-	plan := t.publications.planDeletion()
+	plan := t.publications.beginDeletion()
 
 	for _, callback := range plan.onIntercepted {
 		callback()
@@ -53,7 +53,7 @@ func (t *Tracker) deletePublished(ctx context.Context) (isPublishing bool, err e
 			return t.Delete(ctx, keys)
 		})
 		if err != nil {
-			return plan.isPublishing, err
+			return false, err
 		}
 		t.publications.markDeleted(keys)
 	}
@@ -75,9 +75,9 @@ type deletionPlan struct {
 	isPublishing bool
 }
 
-// planDeletion finds the events whose stored messages can be deleted, and forgets the publications
-// that need no more work.
-func (p *publications) planDeletion() deletionPlan {
+// beginDeletion finds the events whose stored messages can be deleted, and marks them as tried. It
+// also forgets the publications that need no more work.
+func (p *publications) beginDeletion() deletionPlan {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -97,7 +97,7 @@ func (p *publications) planDeletion() deletionPlan {
 		case status == statusInProgress:
 			plan.isPublishing = true
 		default:
-			if status == statusUnknown && pub.onIntercepted != nil {
+			if status == statusUnseen && pub.onIntercepted != nil {
 				plan.onIntercepted = append(plan.onIntercepted, pub.onIntercepted)
 			}
 			plan.fresh = append(plan.fresh, key)

@@ -17,10 +17,17 @@ import (
 // Unpublished returns the stored messages that the router still has to publish for a duplicate
 // event. If they can't be published, it returns [fault.ErrUnpublishable] so that a dead-letter
 // queue takes the event, which would otherwise block the events behind it.
+//
+// It blocks while another delivery is publishing the messages, and backs off if the event keeps
+// being redelivered.
 func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Record) ([]*message.Message, error) {
+	if len(record.Produced) == 0 {
+		return nil, nil
+	}
+
 	// Messages remain stored for a moment after they've been published.
-	latest := t.publications.find(from.Key)
-	if len(record.Produced) == 0 || t.publications.isComplete(latest) {
+	latest, isTracked := t.publications.find(from.Key)
+	if isTracked && t.publications.isComplete(latest) {
 		return nil, nil
 	}
 
@@ -31,7 +38,7 @@ func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Re
 
 	// Another delivery or the recovery job may be publishing the messages right now.
 	hasRouter := from.Handler != ""
-	if latest != nil && hasRouter && !latest.belongsTo(from.Arrival.Msg) {
+	if isTracked && hasRouter && !latest.belongsTo(from.Arrival.Msg) {
 		if err := waitForPublication(ctx, from.Watch, latest); err != nil {
 			return nil, err
 		}
@@ -41,14 +48,14 @@ func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Re
 	}
 
 	// Parking has its own retry schedule.
-	isParked := from.NotPublished != nil
-	if !isParked {
+	if !from.isParked() {
 		if err := t.backOffOrGiveUp(ctx, from); err != nil {
 			return nil, err
 		}
 	}
 
-	return stripTopic(record.Produced), nil
+	stripTopic(record.Produced)
+	return record.Produced, nil
 }
 
 // waitForPublication blocks until the message that pub belongs to is acked or nacked.
@@ -80,6 +87,7 @@ func (t *Tracker) backOffOrGiveUp(ctx context.Context, from Source) error {
 		return fmt.Errorf("%w: the event came back %d times; see the publisher's errors", fault.ErrUnpublishable, times)
 	}
 
+	// Cancellation only cuts the delay short. The router can still try to publish the messages.
 	wait.Backoff(ctx, limits.FirstHandlerBackoff, times)
 	return nil
 }

@@ -13,15 +13,15 @@ import (
 // Flush must be called before a publisher is closed. It waits for all the handlers that are in
 // their shutdown grace period, since they may share that publisher. It then waits briefly for the
 // last acks and deletes the published messages, because any that stay stored will be published
-// again.
+// again. Nothing is lost in that case, so it isn't an error if the acks don't arrive in time.
 func (t *Tracker) Flush() error {
 	began := time.Now()
 	deadline := began.Add(limits.CloseTimeout)
 
 	for time.Now().Before(deadline) {
-		anyRunning, anyClosing := t.deliveries.state()
+		state := t.deliveries.state()
 
-		isInGracePeriod := anyClosing && time.Since(began) < limits.ShutdownWait
+		isInGracePeriod := state == deliveriesClosing && time.Since(began) < limits.ShutdownWait
 		if isInGracePeriod {
 			// The time for the last acks only starts once the handlers have returned.
 			deadline = time.Now().Add(limits.CloseTimeout)
@@ -30,12 +30,12 @@ func (t *Tracker) Flush() error {
 			if err != nil {
 				return err
 			}
-			if !isPublishing && !anyRunning {
+			if !isPublishing && state == deliveriesIdle {
 				return nil
 			}
 		}
 
-		wait.Backoff(context.Background(), limits.FirstBackoff, 1)
+		wait.SleepWithJitter(context.Background(), limits.FlushPollInterval)
 	}
 	return nil
 }
@@ -77,16 +77,32 @@ func (d *deliveries) add(closing <-chan struct{}, delta int) {
 	}
 }
 
-// state reports whether there are any deliveries, and whether any of them belong to a subscription
-// that is shutting down.
-func (d *deliveries) state() (anyRunning, anyClosing bool) {
+// deliveriesState summarizes the messages that are inside the middleware.
+type deliveriesState uint8
+
+const (
+	// deliveriesIdle means that there are no messages.
+	deliveriesIdle deliveriesState = iota
+
+	// deliveriesRunning means that all the messages belong to open subscriptions.
+	deliveriesRunning
+
+	// deliveriesClosing means that at least one message's subscription is shutting down.
+	deliveriesClosing
+)
+
+func (d *deliveries) state() deliveriesState {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
+	if len(d.counts) == 0 {
+		return deliveriesIdle
+	}
+
 	for closing := range d.counts {
 		if wait.IsClosed(closing) {
-			return true, true
+			return deliveriesClosing
 		}
 	}
-	return len(d.counts) > 0, false
+	return deliveriesRunning
 }

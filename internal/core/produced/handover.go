@@ -26,7 +26,8 @@ type handover struct {
 }
 
 // HandOver starts tracking the messages that the middleware is about to return for consumed. There
-// must be at least one. The router then publishes them and acks.
+// must be at least one. The router then publishes them and acks. If a shutdown could make the
+// publisher drop them, HandOver nacks the event first.
 func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*message.Message) {
 	received := from.Arrival.Msg
 	pub := newPublication(received)
@@ -39,7 +40,11 @@ func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*m
 	}
 
 	info := from.Info
-	pub.isDeadLetter = watchForDeadLetter(info.Handler, received, consumed)
+
+	// Clear any old PoisonQueue mark, so that only a new one counts.
+	compat.ClearFailure(received, info.Handler)
+	compat.ClearFailure(consumed, info.Handler)
+	pub.isDeadLetter = deadLetterCheck(info.Handler, received, consumed)
 
 	// Only Install routes messages through Publish. Without it, the ack is all we have to go by.
 	if from.Arrival.Subscription != nil {
@@ -77,13 +82,10 @@ func attachHandover(produced []*message.Message, h *handover) {
 	}
 }
 
-// watchForDeadLetter clears any old PoisonQueue mark from the event, and returns a function that
-// reports whether there is a new one. A PoisonQueue marks either the message that was received from
-// the broker, or the copy that outer middleware passed on to be consumed.
-func watchForDeadLetter(handler string, received, consumed *message.Message) func() bool {
-	compat.ClearFailure(received, handler)
-	compat.ClearFailure(consumed, handler)
-
+// deadLetterCheck returns a function that reports whether the event has a PoisonQueue mark. A
+// PoisonQueue marks either the message that was received from the broker, or the copy that outer
+// middleware passed on to be consumed.
+func deadLetterCheck(handler string, received, consumed *message.Message) func() bool {
 	return func() bool {
 		return compat.HasFailedIn(received, handler) || compat.HasFailedIn(consumed, handler)
 	}

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/ThreeDotsLabs/watermill/message"
 )
 
 var errOrphaned = errors.New("no handler of this process replaces the one that returned them; " +
@@ -31,41 +31,71 @@ const (
 	ownerOtherHandler
 )
 
-// ownerOf decides who should publish an event's stored messages. Handlers and topics may have been
+// ownerOf decides who should publish a stored message. Handlers and topics may have been
 // renamed since the messages were stored, so a handler also takes over the messages of one that it
 // appears to replace.
-func (r *recovery) ownerOf(record *event.Record) leftoverOwner {
-	// Messages that were stored with version 3 of the tables don't record their destination.
-	destination, hasDestination := record.Produced[0].Metadata[topicMetadata]
-	isSameDestination := hasDestination && destination == r.publishTopic
-	isSameSource := record.Topic == r.source.topic
-
-	if record.SubscriberID == r.source.subscriberID {
-		// Handlers for different topics can share a subscriber ID. If none of them consumes the
-		// event's topic, that topic has been renamed.
-		isSourceConsumed := r.neighbors.HasSubscription(record.Topic)
-
-		switch {
-		case isSameSource || isSameDestination:
-			return ownerThisHandler
-		case isSourceConsumed:
-			return ownerOtherHandler
-		case !hasDestination:
-			return ownerThisHandler
-		default:
-			return ownerNone
-		}
+func (r *recovery) ownerOf(from origin, stored *message.Message) leftoverOwner {
+	destination := r.compareDestination(stored)
+	if from.subscriberID == r.source.subscriberID {
+		return r.ownerWithSameID(from, destination)
 	}
+	return r.ownerWithOtherID(from, destination)
+}
 
-	if r.neighbors.IsRunning(record.SubscriberID) {
+// destinationMatch says how a stored message's topic compares with the one this handler publishes
+// to.
+type destinationMatch uint8
+
+const (
+	// destinationUnknown applies to messages that were stored with version 3 of the tables, which
+	// don't record their topic.
+	destinationUnknown destinationMatch = iota
+
+	destinationSame
+	destinationOther
+)
+
+func (r *recovery) compareDestination(stored *message.Message) destinationMatch {
+	topic, ok := stored.Metadata[topicMetadata]
+	switch {
+	case !ok:
+		return destinationUnknown
+	case topic == r.publishTopic:
+		return destinationSame
+	default:
+		return destinationOther
+	}
+}
+
+// ownerWithSameID finds the owner of an event that has this handler's subscriber ID.
+func (r *recovery) ownerWithSameID(from origin, destination destinationMatch) leftoverOwner {
+	// Handlers for different topics can share a subscriber ID. If none of them consumes the
+	// event's topic, that topic has been renamed.
+	isSourceConsumed := r.neighbors.HasSubscription(from.topic)
+
+	switch {
+	case from.topic == r.source.topic || destination == destinationSame:
+		return ownerThisHandler
+	case isSourceConsumed:
+		return ownerOtherHandler
+	case destination == destinationUnknown:
+		return ownerThisHandler
+	default:
+		return ownerNone
+	}
+}
+
+// ownerWithOtherID finds the owner of an event that has a different subscriber ID.
+func (r *recovery) ownerWithOtherID(from origin, destination destinationMatch) leftoverOwner {
+	if r.neighbors.IsRunning(from.subscriberID) {
 		return ownerOtherHandler
 	}
 
 	// The event's handler has either been renamed or belongs to another service. That service could
 	// be using a different broker, so only a close match is safe to take over.
-	hasGainedPrefix := strings.HasSuffix(r.source.subscriberID, "."+record.SubscriberID)
-	looksRenamed := isSameDestination || (!hasDestination && hasGainedPrefix)
-	if isSameSource && looksRenamed {
+	hasGainedPrefix := strings.HasSuffix(r.source.subscriberID, "."+from.subscriberID)
+	looksRenamed := destination == destinationSame || (destination == destinationUnknown && hasGainedPrefix)
+	if from.topic == r.source.topic && looksRenamed {
 		return ownerThisHandler
 	}
 	return ownerNone

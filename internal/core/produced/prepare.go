@@ -122,10 +122,9 @@ func copiesToStore(produced []*message.Message, topic string) []*message.Message
 	return stored
 }
 
-// stripTopic removes the topic from stored messages in place, and returns them ready to publish.
-func stripTopic(stored []*message.Message) []*message.Message {
+// stripTopic removes the topic from stored messages in place, so that they're ready to publish.
+func stripTopic(stored []*message.Message) {
 	for _, msg := range stored {
 		delete(msg.Metadata, topicMetadata)
 	}
-	return stored
 }

@@ -67,3 +67,7 @@ type Source struct {
 	// then goes back to the parking table with the error that is passed here.
 	NotPublished func(err error)
 }
+
+func (s Source) isParked() bool {
+	return s.NotPublished != nil
+}

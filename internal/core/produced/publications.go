@@ -53,12 +53,13 @@ func (p *publications) putIfAbsent(key event.Key, pub *publication) bool {
 	return true
 }
 
-// find returns the event's latest publication, or nil if there is none.
-func (p *publications) find(key event.Key) *publication {
+// find returns the event's latest publication, if it has one.
+func (p *publications) find(key event.Key) (*publication, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	return p.byEvent[key]
+	pub, ok := p.byEvent[key]
+	return pub, ok
 }
 
 // indexByFirstMessage lets markNotIntercepted find pub for as long as it's in progress.
@@ -105,17 +106,13 @@ func (p *publications) reportAll(consumed *message.Message, status publicationSt
 	}
 }
 
-// isComplete reports whether pub's messages count as published. It returns false if pub is nil.
+// isComplete reports whether pub's messages count as published.
 func (p *publications) isComplete(pub *publication) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if pub == nil {
-		return false
-	}
-
 	status := pub.statusLocked()
-	return status == statusPublished || status == statusUnknown
+	return status == statusPublished || status == statusUnseen
 }
 
 func (p *publications) isEmpty() bool {
@@ -152,10 +149,10 @@ type publication struct {
 type publicationStatus uint8
 
 const (
-	// statusUnknown means that [Tracker.Publish] hasn't seen the messages. After the ack, they
+	// statusUnseen means that [Tracker.Publish] hasn't seen the messages. After the ack, they
 	// count as published, since other middleware may have replaced, dropped or published them on
 	// purpose.
-	statusUnknown publicationStatus = iota
+	statusUnseen publicationStatus = iota
 
 	statusInProgress
 	statusPublished
@@ -186,7 +183,7 @@ func (pub *publication) statusLocked() publicationStatus {
 
 	// If other middleware fails after the commit, a dead-letter queue acks the event even though
 	// nothing was published.
-	if pub.reported == statusUnknown && pub.isDeadLetter != nil && pub.isDeadLetter() {
+	if pub.reported == statusUnseen && pub.isDeadLetter != nil && pub.isDeadLetter() {
 		return statusUnpublished
 	}
 	return pub.reported

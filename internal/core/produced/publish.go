@@ -26,8 +26,8 @@ func (t *Tracker) Publish(publisher message.Publisher, topic string, messages []
 		return publisher.Publish(topic)
 	}
 
-	from := t.handoverOf(messages[0].Context())
-	if from == nil {
+	from, ok := t.handoverOf(messages[0].Context())
+	if !ok {
 		t.publications.markNotIntercepted(messages)
 		return publisher.Publish(topic, messages...)
 	}
@@ -53,19 +53,19 @@ func (t *Tracker) Publish(publisher message.Publisher, topic string, messages []
 	return nil
 }
 
-// handoverOf returns the handover in a returned message's context, or nil if the message has none
-// of its own.
-func (t *Tracker) handoverOf(ctx context.Context) *handover {
+// handoverOf returns the handover in a returned message's context, if the message has one of its
+// own.
+func (t *Tracker) handoverOf(ctx context.Context) (*handover, bool) {
 	h, ok := ctx.Value(handoverKey{}).(*handover)
 	if !ok {
-		return nil
+		return nil, false
 	}
 
 	// Another handler may have consumed the message and returned it with the same context.
 	if h.tracker != t || h.Handler != message.HandlerNameFromCtx(ctx) {
-		return nil
+		return nil, false
 	}
-	return h
+	return h, true
 }
 
 // sendWithRetries calls send until it succeeds, MaxHold has passed or the router shuts down. It
@@ -88,7 +88,7 @@ func (t *Tracker) sendWithRetries(from Source, send func() error) (err error) {
 		held := time.Since(began)
 
 		// A parked event is retried from the parking table instead.
-		if from.NotPublished != nil {
+		if from.isParked() {
 			from.NotPublished(err)
 			return err
 		}

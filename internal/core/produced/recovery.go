@@ -19,6 +19,9 @@ import (
 const notRecoveredLogLine = "idempotency: messages that another instance left behind were not published; " +
 	"see Unpublished of the store"
 
+// allSubscribers is the subscriber ID that makes [Finder.Unpublished] search every subscriber.
+const allSubscribers = ""
+
 // Finder is what recovery needs from a store.
 type Finder interface {
 	// Unpublished returns the claims that still have stored messages, without their fingerprints.
@@ -142,7 +145,7 @@ func (r *recovery) findLeftovers(ctx context.Context) ([]event.Claim, error) {
 	minAge := r.MaxHold + limits.LeftoversInterval
 
 	own, ownErr := r.Finder.Unpublished(ctx, r.source.subscriberID, minAge, limit)
-	all, allErr := r.Finder.Unpublished(ctx, "", limits.OrphanedAfter, limit+r.skippedOrphans)
+	all, allErr := r.Finder.Unpublished(ctx, allSubscribers, limits.OrphanedAfter, limit+r.skippedOrphans)
 
 	return append(own, all...), cmp.Or(ownErr, allErr)
 }
@@ -159,7 +162,7 @@ func (r *recovery) publishEvents(ctx context.Context, claims []event.Claim) erro
 			r.skippedOrphans++
 			continue
 		}
-		if r.publications.find(claim.Key) != nil {
+		if _, isTracked := r.publications.find(claim.Key); isTracked {
 			continue
 		}
 
@@ -197,7 +200,8 @@ func (r *recovery) publishRecord(record *event.Record) error {
 		return nil
 	}
 
-	owner := r.ownerOf(record)
+	from := origin{subscriberID: record.SubscriberID, topic: record.Topic}
+	owner := r.ownerOf(from, record.Produced[0])
 	if owner == ownerNone {
 		return errOrphaned
 	}
@@ -206,11 +210,16 @@ func (r *recovery) publishRecord(record *event.Record) error {
 	}
 
 	// During a shutdown, handlers that have already stopped look as if they had been renamed.
-	from := origin{subscriberID: record.SubscriberID, topic: record.Topic}
 	if wait.IsClosed(r.closing) && from != r.source {
 		return nil
 	}
 
+	return r.publishTracked(record)
+}
+
+// publishTracked publishes an event's stored messages and has them deleted, unless the event
+// already has a publication.
+func (r *recovery) publishTracked(record *event.Record) error {
 	// A publication needs a consumed message, so use a placeholder. Duplicates wait for its ack,
 	// which also causes the stored messages to be deleted.
 	placeholder := message.NewMessage("", nil)
@@ -221,7 +230,8 @@ func (r *recovery) publishRecord(record *event.Record) error {
 	defer r.scheduleDeletion()
 
 	err := fault.Guard(func() error {
-		return r.publisher.Publish(r.publishTopic, stripTopic(record.Produced)...)
+		stripTopic(record.Produced)
+		return r.publisher.Publish(r.publishTopic, record.Produced...)
 	})
 	if err != nil {
 		placeholder.Nack()

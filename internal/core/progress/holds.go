@@ -74,12 +74,13 @@ const (
 	endingReturned
 )
 
-// AddUnidentified adds a held message whose handler and event ID are unknown, until remove is called.
+// AddUnidentified adds a held message whose handler and event ID are unknown, until remove is
+// called.
 func (h *Holds) AddUnidentified(err error) (remove func()) {
 	const unknown = ""
 
 	holds := h.acquire(unknown, []string{unknown}, time.Now())
-	h.setReason(holds, fault.ReasonSetup, err)
+	h.reportUnlessRoutine(holds, fault.ReasonSetup, err)
 
 	return func() {
 		h.release(holds, endingReturned)
@@ -115,8 +116,8 @@ func (h *Holds) acquire(handler string, eventIDs []string, since time.Time) []*h
 	return holds
 }
 
-// acquireExisting is like acquire for a single event, but returns nil rather than create a hold.
-func (h *Holds) acquireExisting(key holdKey) []*hold {
+// acquireExisting is like acquire for a single event, but never creates a hold.
+func (h *Holds) acquireExisting(key holdKey) (*hold, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
@@ -124,15 +125,16 @@ func (h *Holds) acquireExisting(key holdKey) []*hold {
 
 	entry := h.events[key]
 	if entry == nil {
-		return nil
+		return nil, false
 	}
 
 	entry.holders++
-	return []*hold{entry}
+	return entry, true
 }
 
-// setReason records why the events are waiting.
-func (h *Holds) setReason(holds []*hold, reason fault.Reason, err error) {
+// reportUnlessRoutine records why the events are waiting, except for those whose wait is still
+// routine.
+func (h *Holds) reportUnlessRoutine(holds []*hold, reason fault.Reason, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
@@ -194,7 +196,7 @@ func (h *Holds) reportable(now time.Time) []hold {
 // instance in time. It does nothing if it has run recently.
 func (h *Holds) sweepLocked() {
 	now := time.Now()
-	if now.Sub(h.sweptAt) < limits.NoticeableWait {
+	if now.Sub(h.sweptAt) < limits.HoldSweepInterval {
 		return
 	}
 	h.sweptAt = now

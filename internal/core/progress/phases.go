@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
+
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
@@ -82,7 +84,7 @@ func (w *Watch) monitor(ctx context.Context, phase fault.Reason, tx SelfWaiter) 
 			return
 		}
 
-		wait.Backoff(ctx, limits.SelfWaitInterval, 1)
+		wait.SleepWithJitter(ctx, limits.SelfWaitInterval)
 	}
 }
 
@@ -100,19 +102,19 @@ func (w *Watch) logIfSelfWaiting(ctx context.Context, tx SelfWaiter) (hasLogged 
 // reportStall counts the message as waiting for the phase, and tells the delivery.
 func (w *Watch) reportStall(phase fault.Reason) {
 	reason := phase
-	hint := ""
+	fields := watermill.LogFields{}
 	if phase == PhaseHandler {
 		// Handlers can hang for different reasons, so each gets its own outage and log line.
 		reason = fault.Reason(fmt.Sprintf("%s %q", phase, w.Subject.Info().SubscriberID))
 
-		hint = hungEventHint
+		fields["hint"] = hungEventHint
 		if len(w.Batch) > 1 {
-			hint = hungBatchHint
+			fields["hint"] = hungBatchHint
 		}
 	}
 
 	err := fmt.Errorf("it takes longer than %v", limits.NoProgress)
-	w.waitWithHint(reason, err, hint)
+	w.reportWait(reason, err, fields)
 
 	// An event that is waiting for its publisher has already been reported as processed.
 	if phase != fault.ReasonPublisher {

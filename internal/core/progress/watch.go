@@ -57,7 +57,7 @@ type Watch struct {
 // WaitFor reports that the message is waiting for the given reason. Only the first message of an
 // outage is logged.
 func (w *Watch) WaitFor(reason fault.Reason, err error) {
-	w.waitWithHint(reason, err, "")
+	w.reportWait(reason, err, watermill.LogFields{})
 }
 
 // IsWaiting reports whether the message is counted in an outage.
@@ -93,9 +93,14 @@ func (w *Watch) Resume() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	if w.holds == nil {
-		info := w.Subject.Info()
-		w.holds = w.Outages.Holds.acquireExisting(holdKey{handler: handlerName(info), eventID: info.EventID})
+	if w.holds != nil {
+		return
+	}
+
+	info := w.Subject.Info()
+	entry, ok := w.Outages.Holds.acquireExisting(holdKey{handler: handlerName(info), eventID: info.EventID})
+	if ok {
+		w.holds = []*hold{entry}
 	}
 }
 
@@ -105,7 +110,7 @@ func (w *Watch) Retrying(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	w.Outages.Holds.setReason(w.holds, reasonRetry, err)
+	w.Outages.Holds.reportUnlessRoutine(w.holds, reasonRetry, err)
 }
 
 // Returning records that the message is going back to the broker, so that its redelivery continues
@@ -140,8 +145,8 @@ func (w *Watch) StopPublishing(err error) {
 	w.StopWaiting()
 }
 
-// waitWithHint implements WaitFor. If hint isn't empty, it's added to the log line.
-func (w *Watch) waitWithHint(reason fault.Reason, err error, hint string) {
+// reportWait is like [Watch.WaitFor], but adds extra fields to the log line.
+func (w *Watch) reportWait(reason fault.Reason, err error, extra watermill.LogFields) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
@@ -159,11 +164,7 @@ func (w *Watch) waitWithHint(reason fault.Reason, err error, hint string) {
 	}
 	w.reason = reason
 
-	fields := w.logFields()
-	if hint != "" {
-		fields["hint"] = hint
-	}
-	w.Outages.Enter(reason, err, fields)
+	w.Outages.Enter(reason, err, w.logFields().Add(extra))
 }
 
 // holdLocked tells [Holds] why the events are waiting, and adds them first if necessary.
@@ -178,7 +179,7 @@ func (w *Watch) holdLocked(reason fault.Reason, err error) {
 		w.holds = w.Outages.Holds.acquire(handlerName(info), eventIDs, w.ReceivedAt)
 	}
 
-	w.Outages.Holds.setReason(w.holds, reason, err)
+	w.Outages.Holds.reportUnlessRoutine(w.holds, reason, err)
 }
 
 func (w *Watch) logFields() watermill.LogFields {

@@ -19,9 +19,7 @@ const OneByOneVariable = "IDEMPOTENCY_ONE_BY_ONE"
 // All subscribers with recent deadlocks share one queue, because the database's error doesn't say
 // which subscriber the other transaction belonged to.
 type Turns struct {
-	// IsOneByOne makes every attempt take turns, and disables batching. Set it before the first
-	// attempt.
-	IsOneByOne bool
+	isOneByOne bool
 
 	// running is a semaphore held by the attempt whose turn it is.
 	running chan struct{}
@@ -37,6 +35,18 @@ func NewTurns() *Turns {
 	return &Turns{remaining: make(map[string]int), running: make(chan struct{}, 1)}
 }
 
+// NewOneByOneTurns returns a Turns that makes every attempt take turns, even without a deadlock.
+func NewOneByOneTurns() *Turns {
+	t := NewTurns()
+	t.isOneByOne = true
+	return t
+}
+
+// IsOneByOne reports whether every attempt takes turns, which also rules out batching.
+func (t *Turns) IsOneByOne() bool {
+	return t.isOneByOne
+}
+
 // Begin makes the subscriber's next attempts take turns. Call it after a deadlock.
 func (t *Turns) Begin(subscriberID string) {
 	t.mu.Lock()
@@ -48,11 +58,11 @@ func (t *Turns) Begin(subscriberID string) {
 // Take waits for the attempt's turn, or returns immediately if the subscriber doesn't have to take
 // turns. Call done when the attempt has finished.
 func (t *Turns) Take(subscriberID string) (done func()) {
-	if t.IsOneByOne {
+	if t.isOneByOne {
 		return t.takeOneByOne()
 	}
 
-	mustWait := t.consume(subscriberID, 1)
+	mustWait := t.consume(subscriberID)
 	if !mustWait {
 		return func() {}
 	}
@@ -63,7 +73,7 @@ func (t *Turns) Take(subscriberID string) (done func()) {
 	case <-time.After(limits.TurnTimeout):
 		// The running attempt may be stuck. Stop taking turns, so that it doesn't hold up all the
 		// others.
-		t.consume(subscriberID, limits.TurnsAfterDeadlock)
+		t.end(subscriberID)
 		return func() {}
 	}
 }
@@ -83,16 +93,24 @@ func (t *Turns) takeOneByOne() (done func()) {
 	}
 }
 
-// consume uses up to n of the subscriber's remaining turns, and reports whether there were any.
-func (t *Turns) consume(subscriberID string, n int) bool {
+// consume uses one of the subscriber's remaining turns, and reports whether there were any.
+func (t *Turns) consume(subscriberID string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	remaining, hasTurns := t.remaining[subscriberID]
-	if remaining > n {
-		t.remaining[subscriberID] = remaining - n
+	if remaining > 1 {
+		t.remaining[subscriberID] = remaining - 1
 	} else {
 		delete(t.remaining, subscriberID)
 	}
 	return hasTurns
+}
+
+// end lets the subscriber's attempts run concurrently again.
+func (t *Turns) end(subscriberID string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	delete(t.remaining, subscriberID)
 }

@@ -22,10 +22,13 @@ func Backoff(ctx context.Context, first time.Duration, n int) bool {
 	}
 
 	doublings := min(n-1, maxDoublings)
-	delay := min(first<<doublings, limits.LongestBackoff)
-	jitter := rand.N(delay / 2) //nolint:gosec // Jitter doesn't need a secure source.
+	return SleepWithJitter(ctx, min(first<<doublings, limits.LongestBackoff))
+}
 
-	return Sleep(ctx, delay/2+jitter)
+// SleepWithJitter is like [Sleep], but randomly shortens d by up to half.
+func SleepWithJitter(ctx context.Context, d time.Duration) bool {
+	jitter := rand.N(d / 2) //nolint:gosec // Jitter doesn't need a secure source.
+	return Sleep(ctx, d/2+jitter)
 }
 
 // Sleep waits for d, and returns false as soon as ctx is canceled.
