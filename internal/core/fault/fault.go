@@ -80,25 +80,26 @@ var ErrCorrected = errors.New("the event was corrected or removed since this ret
 
 // shortError truncates the message of an error that exceeds [limits.MaxErrorText].
 type shortError struct {
-	error
+	text  string
+	cause error
 }
 
 // Shorten limits err's message to [limits.MaxErrorText] bytes. An error that already fits isn't
 // wrapped, because outer middleware may compare it with ==.
 func Shorten(err error) error {
-	if len(err.Error()) <= limits.MaxErrorText {
+	text := err.Error()
+	if len(text) <= limits.MaxErrorText {
 		return err
 	}
-	return shortError{error: err}
+	return shortError{text: cutMiddle(text), cause: err}
 }
 
-// Error cuts out the middle of the message. It keeps the end, which describes the innermost cause.
-func (e shortError) Error() string {
+// cutMiddle shortens an overlong message. It keeps the end, which describes the innermost cause.
+func cutMiddle(text string) string {
 	const gap = " ... (the log has the whole text) ... "
 	const tailLength = limits.MaxErrorText / 4
 	const headLength = limits.MaxErrorText - tailLength - len(gap)
 
-	text := e.error.Error()
 	head := text[:headLength]
 	tail := text[len(text)-tailLength:]
 
@@ -106,9 +107,14 @@ func (e shortError) Error() string {
 	return strings.ToValidUTF8(head+gap+tail, "")
 }
 
+// Error returns the shortened message.
+func (e shortError) Error() string {
+	return e.text
+}
+
 // Unwrap returns the original error.
 func (e shortError) Unwrap() error {
-	return e.error
+	return e.cause
 }
 
 // Guard calls fn, and turns a panic into an error that includes the stack trace.
