@@ -7,13 +7,23 @@ import (
 )
 
 // structField returns the named field of v, which can be a struct or a pointer to one. It returns
-// the zero Value if there is no such field.
+// the zero Value if there is no such field, or if it's promoted from a nil embedded pointer.
 func structField(v any, name string) reflect.Value {
 	value := reflect.Indirect(reflect.ValueOf(v))
 	if value.Kind() != reflect.Struct {
 		return reflect.Value{}
 	}
-	return value.FieldByName(name)
+
+	declared, ok := value.Type().FieldByName(name)
+	if !ok {
+		return reflect.Value{}
+	}
+
+	field, err := value.FieldByIndexErr(declared.Index)
+	if err != nil {
+		return reflect.Value{}
+	}
+	return field
 }
 
 // socketInField returns the network connection in the named field of v, even if the field is
