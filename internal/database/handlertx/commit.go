@@ -27,7 +27,7 @@ func (e *Event) BeforeCommit(ctx context.Context) error {
 	if e.fatalErr != nil {
 		return e.fatalErr
 	}
-	if e.isInterrupted {
+	if e.lostWork.isInterrupted {
 		return errInterrupted
 	}
 	if e.hasUncommittedWrites() {
@@ -48,8 +48,8 @@ func (e *Event) BeforeCommit(ctx context.Context) error {
 
 // hasUncommittedWrites reports whether the handler wrote in a savepoint and then left it open.
 func (e *Event) hasUncommittedWrites() bool {
-	for _, s := range e.openSavepoints {
-		if slices.Contains(e.writes[s.firstWrite:], Source{Savepoint: s}) {
+	for _, s := range e.savepoints.open {
+		if slices.Contains(e.savepoints.writes[s.firstWrite:], Source{Savepoint: s}) {
 			return true
 		}
 	}

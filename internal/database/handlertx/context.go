@@ -5,20 +5,20 @@ import (
 	"sync/atomic"
 )
 
-// besideKey is the context key that marks statements as independent of the handler's savepoints.
-// The outbox's Publisher sets it through [OutsideSavepoints], and [Event.Run] reads it. It can't be an
-// argument, because the statements reach Run through a pgx.Tx or a *sql.Tx.
-type besideKey struct{}
+// outsideSavepointsKey is the context key that marks statements as independent of the handler's
+// savepoints. The outbox's Publisher sets it through [OutsideSavepoints], and [Event.Run] reads it.
+// It can't be an argument, because the statements reach Run through a pgx.Tx or a *sql.Tx.
+type outsideSavepointsKey struct{}
 
-// OutsideSavepoints returns a context whose statements are treated as if they ran on the store's DB, even if
-// they use the event's transaction directly. Rolling back a savepoint then can't undo them
-// silently.
+// OutsideSavepoints returns a context whose statements are treated as if they ran on the store's
+// DB, even if they use the event's transaction directly. Rolling back a savepoint then can't undo
+// them silently.
 func OutsideSavepoints(ctx context.Context) context.Context {
-	return context.WithValue(ctx, besideKey{}, true)
+	return context.WithValue(ctx, outsideSavepointsKey{}, true)
 }
 
-func isBeside(ctx context.Context) bool {
-	return ctx.Value(besideKey{}) != nil
+func isOutsideSavepoints(ctx context.Context) bool {
+	return ctx.Value(outsideSavepointsKey{}) != nil
 }
 
 // joinedKey is the context key for an *atomic.Bool. The outbox adds and reads the flag through

@@ -9,7 +9,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 )
 
@@ -69,50 +68,20 @@ type Event struct {
 
 	// isLevelGuessed is set if the [Guesser] chose Level, because the user didn't configure one.
 	isLevelGuessed bool
-	snapshot       snapshot
-
-	// hasSent is set once the handler has tried to run a statement, and hasWritten once it has
-	// tried to write. Statements count even if they fail.
-	hasSent    atomic.Bool
-	hasWritten atomic.Bool
 
 	// mayHaveEnded is set if the handler may have ended the transaction itself, which could have
 	// committed the claim. hasEnded is set once MySQL has confirmed that the transaction is over.
 	mayHaveEnded atomic.Bool
 	hasEnded     bool
 
-	// isBypassed and isExposed are set by [Event.AllowBypass] and [Event.Expose], respectively.
-	isBypassed atomic.Bool
-	isExposed  atomic.Bool
-
-	// savepointsBegun counts the handler's savepoints, and openSavepoints lists those that haven't
-	// ended, oldest first.
-	savepointsBegun int
-	openSavepoints  []*Savepoint
-
-	// writes lists the source of each write that was made while a savepoint was open.
-	writes []Source
-
-	// spareSavepoint is the name of the current spare savepoint (see spare.go), or nil.
-	spareSavepoint atomic.Pointer[string]
-
-	// isUsed is set once the handler has used the transaction, and startedWithBegin if that first
-	// use was a call to Begin.
-	isUsed           bool
-	startedWithBegin bool
-
 	// fatalErr is set once the transaction must not commit. The handler's later calls fail with it.
 	fatalErr error
 
-	// firstRefusal is the first error that the handler wouldn't have gotten from a pool.
-	firstRefusal error
-
-	// isInterrupted is set if the cancellation of the handler's context cut off some of its work.
-	isInterrupted bool
-
-	// hasUndoneCommitted is set if rolling back a savepoint also undid a committed one inside it,
-	// whose writes a pool would have kept.
-	hasUndoneCommitted bool
+	usage      usage
+	savepoints savepointStack
+	spare      spareState
+	snapshot   snapshot
+	lostWork   lostWork
 }
 
 // NewEvent returns the Event for a transaction that's about to begin on conn, and chooses its
@@ -131,45 +100,6 @@ func (l *Levels) NewEvent(key idempotency.Key, s *Session, conn Conn, logger wat
 		e.isLevelGuessed = true
 	}
 	return e
-}
-
-// Writes tells the middleware whether the handler has used the transaction, and whether it has
-// written in it.
-func (e *Event) Writes() event.Writes {
-	switch {
-	case e.hasWritten.Load():
-		return event.HasWritten
-	case e.hasSent.Load() || e.isBypassed.Load():
-		return event.NoKnownWrite
-	default:
-		return event.NoStatement
-	}
-}
-
-// AllowBypass prepares the transaction for statements that don't go through [Event.Run]. Such
-// statements could end up inside a spare savepoint, so it releases the current one and prevents new
-// ones. It's safe for concurrent use.
-func (e *Event) AllowBypass() {
-	e.isBypassed.Store(true)
-
-	// There's never a spare savepoint while a statement is running, so this check also keeps a
-	// statement's callbacks from deadlocking on the session's mutex.
-	if e.spareSavepoint.Load() == nil {
-		return
-	}
-
-	// The error can be ignored, because a failed release keeps the event from committing.
-	ctx := context.Background()
-	_ = e.Do(ctx, func() error { return e.ReleaseSpareSavepoint(ctx) })
-}
-
-// Expose records that the handler has taken the driver's connection. It's like [Event.AllowBypass],
-// but also assumes that the handler uses the connection to write or to end the transaction. It's
-// safe for concurrent use.
-func (e *Event) Expose() {
-	e.isExposed.Store(true)
-	e.mayHaveEnded.Store(true)
-	e.AllowBypass()
 }
 
 // guard acquires the session's mutex and runs one of the handler's calls, unless the transaction

@@ -51,7 +51,8 @@ func (s *Session) Explain(err error) error {
 	// An outage or a missing table says nothing about the event. Any other server error means that
 	// the database rejected the event's data.
 	isServerError := sqlstate.Of(s.lastFailure) != ""
-	if isServerError && s.Judge(s.lastFailure) == idempotency.FaultHandler && !s.MayBeDirty() {
+	isDataRejected := isServerError && s.Judge(s.lastFailure) == idempotency.FaultHandler && !s.MayBeDirty()
+	if isDataRejected {
 		return fault.HiddenRefusal(explained)
 	}
 	return explained

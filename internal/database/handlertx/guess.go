@@ -3,10 +3,7 @@ package handlertx
 import (
 	"database/sql"
 	"errors"
-	"iter"
-	"strings"
 	"sync"
-	"unicode"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
@@ -16,7 +13,8 @@ import (
 var (
 	errRestart   = errors.New("the handler needs another isolation level; return this error, and it runs again")
 	errTwoLevels = refusal{
-		errors.New("BeginTx: one event cannot have two isolation levels; name the higher one with WithIsolation"),
+		error: errors.New("BeginTx: one event cannot have two isolation levels; " +
+			"name the higher one with WithIsolation"),
 	}
 )
 
@@ -28,59 +26,12 @@ var (
 // Existing programs rely on the exact rules, so don't change them. They're documented in
 // docs/reference/stores.md#automatic-isolation-levels.
 type Guesser struct {
-	// RoutinesRead is set if the database has triggers or functions that read, so that any
-	// statement may read from MySQL's snapshot.
-	RoutinesRead bool
-
-	// readers is the set of words that make a statement count as a read. See [Guesser.AddReader].
-	readers map[string]bool
-
 	// subscriberLevels maps a subscriber ID to the level at which its next event starts.
 	subscriberLevels sync.Map
 
 	// restartLevels maps a restarted event's [idempotency.Key] to the level for its next attempt.
 	// Without it, the subscriber's other events could switch the level back before every attempt.
 	restartLevels sync.Map
-}
-
-// AddReader registers the name of a view, or of a database whose views, triggers or functions read.
-// A statement that mentions the name may read from the snapshot even if it has a locking clause.
-// Call AddReader only before the first event.
-func (g *Guesser) AddReader(name string) {
-	// Statements are matched word by word. For a name such as order-summary, use the longest word,
-	// which is the least likely to match by accident.
-	var longest string
-	for word := range identifierWords(name) {
-		if len(word) > len(longest) {
-			longest = word
-		}
-	}
-
-	if g.readers == nil {
-		g.readers = make(map[string]bool)
-	}
-	g.readers[longest] = true
-}
-
-// mayReadIndirectly reports whether the SQL in text may read from the snapshot through a view,
-// trigger or function.
-func (g *Guesser) mayReadIndirectly(text string) bool {
-	if len(g.readers) > 0 {
-		for word := range identifierWords(text) {
-			if g.readers[word] {
-				return true
-			}
-		}
-	}
-	return g.RoutinesRead
-}
-
-// identifierWords splits text into lowercase words. It includes words inside quotes, since
-// identifiers may be quoted.
-func identifierWords(text string) iter.Seq[string] {
-	return strings.FieldsFuncSeq(strings.ToLower(text), func(r rune) bool {
-		return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r)
-	})
 }
 
 // guess returns the level for an event's next attempt, which is either Serializable or
@@ -98,6 +49,14 @@ func (g *Guesser) guess(key idempotency.Key) sql.IsolationLevel {
 
 	level, _ := stored.(sql.IsolationLevel)
 	return level
+}
+
+// noteRestart sets the level for an event's next attempt and its subscriber's later events. It
+// reports whether any of the subscriber's events has restarted before.
+func (g *Guesser) noteRestart(key idempotency.Key, level sql.IsolationLevel) (hasRestartedBefore bool) {
+	g.restartLevels.Store(key, level)
+	_, hasRestartedBefore = g.subscriberLevels.Swap(key.SubscriberID, level)
+	return hasRestartedBefore
 }
 
 // requireLevel restarts the attempt unless its guessed level gives the handler the guarantees that
@@ -132,7 +91,7 @@ func (e *Event) requireMatchingLevel(level sql.IsolationLevel) error {
 	switch {
 	case needsSerializable == e.isLevelRaised():
 		return nil
-	case e.savepointsBegun > 0:
+	case e.savepoints.begun > 0:
 		return errTwoLevels
 	case needsSerializable:
 		return e.restartAt(sql.LevelSerializable)
@@ -145,7 +104,7 @@ func (e *Event) requireMatchingLevel(level sql.IsolationLevel) error {
 // that. If the handler began no transaction this time, it may rely on the pool's level, and the
 // attempt may have to restart.
 func (e *Event) checkRaisedLevel() error {
-	if e.isLevelRaised() && e.savepointsBegun == 0 && !e.mayHaveEnded.Load() {
+	if e.isLevelRaised() && e.savepoints.begun == 0 && !e.mayHaveEnded.Load() {
 		return e.requireLevel(e.levels.Default)
 	}
 	return nil
@@ -159,9 +118,7 @@ func (e *Event) isLevelRaised() bool {
 // restartAt gives up the attempt so that it runs again at level, without using up a retry. It
 // returns the error to pass to the handler.
 func (e *Event) restartAt(level sql.IsolationLevel) error {
-	e.levels.restartLevels.Store(e.key, level)
-
-	_, hasRestartedBefore := e.levels.subscriberLevels.Swap(e.key.SubscriberID, level)
+	hasRestartedBefore := e.levels.noteRestart(e.key, level)
 	if !hasRestartedBefore {
 		text := logs.Mistake(logs.GuessedSerializable,
 			"idempotency: events now run as Serializable, which can repeat and deadlock their handler; "+

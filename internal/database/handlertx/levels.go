@@ -30,6 +30,8 @@ type Levels struct {
 	// Guesser chooses the level for subscribers that Named doesn't cover.
 	Guesser
 
+	IndirectReads
+
 	// startsWithBegin is the set of subscriber IDs for which [Event.ExpectsBegin] is true.
 	startsWithBegin sync.Map
 }
@@ -40,9 +42,9 @@ func (l *Levels) NamedSubscribers() []string {
 	return slices.DeleteFunc(ids, func(id string) bool { return id == anySubscriber })
 }
 
-// NeedsConfiguredLevel reports whether the user should configure a default level. That's the case if events
-// would otherwise start at MySQL's Repeatable Read, where even ordinary code makes the [Guesser]
-// switch to Serializable.
+// NeedsConfiguredLevel reports whether the user should configure a default level. That's the case
+// if events would otherwise start at MySQL's Repeatable Read, where even ordinary code makes the
+// [Guesser] switch to Serializable.
 func (l *Levels) NeedsConfiguredLevel() bool {
 	return l.isMySQLRepeatableRead() && l.Named[anySubscriber] == sql.LevelDefault
 }
@@ -78,7 +80,7 @@ func (e *Event) resolveLevel(requested sql.IsolationLevel) (sql.IsolationLevel, 
 	if requested > e.Level {
 		err := fmt.Errorf("BeginTx asks for %s, but subscriber %q runs at %s; raise its level with WithIsolation",
 			requested, e.key.SubscriberID, e.Level)
-		return sql.LevelDefault, refusal{err}
+		return sql.LevelDefault, refusal{error: err}
 	}
 	return cmp.Or(requested, e.Level), nil
 }

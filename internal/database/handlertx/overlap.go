@@ -15,7 +15,7 @@ import (
 
 var (
 	errOverlap = refusal{
-		errors.New("two transactions of one event got in each other's way; run them one after the other"),
+		error: errors.New("two transactions of one event got in each other's way; run them one after the other"),
 	}
 	errWritesUndone = errors.New("a rollback undid writes or messages that were made beside its transaction; " +
 		"end the transaction before them")
@@ -26,22 +26,23 @@ var (
 type nestedSavepoint struct {
 	name string
 
-	// firstWrite is the index in [Event.writes] of the first write that a rollback would undo.
+	// firstWrite is the index in [savepointStack.writes] of the first write that a rollback would
+	// undo.
 	firstWrite int
 }
 
 // trackChanges records the writes and savepoint commands in a statement that has taken effect.
 func (e *Event) trackChanges(ctx context.Context, stmt statement) {
-	if len(e.openSavepoints) == 0 {
+	if len(e.savepoints.open) == 0 {
 		return
 	}
 
 	if stmt.effects.MayWrite {
 		writer := stmt.source
-		if writer.IsDirect && isBeside(ctx) {
+		if isOutsideSavepoints(ctx) {
 			writer.IsDirect = false
 		}
-		e.writes = append(e.writes, writer)
+		e.savepoints.writes = append(e.savepoints.writes, writer)
 	}
 
 	if savepoint := stmt.source.Savepoint; savepoint != nil {
@@ -54,31 +55,38 @@ func (e *Event) trackChanges(ctx context.Context, stmt statement) {
 // trackNested applies a SAVEPOINT, RELEASE or ROLLBACK TO command to s.nested.
 func (s *Savepoint) trackNested(command sqltext.Savepoint) {
 	if command.Verb == "savepoint" {
-		s.nested = append(s.nested, nestedSavepoint{name: command.Name, firstWrite: len(s.event.writes)})
+		s.nested = append(s.nested, nestedSavepoint{name: command.Name, firstWrite: len(s.event.savepoints.writes)})
 		return
 	}
 
-	// Names can be reused, in which case the command refers to the newest savepoint.
+	i, ok := s.findNested(command.Name)
+	if !ok {
+		return
+	}
+
+	// Both commands destroy any later savepoints, but ROLLBACK TO keeps the one it names.
+	if command.Verb == "rollback" {
+		s.noteUndoneWrites(s.event.writersSince(s.nested[i].firstWrite))
+		s.nested = s.nested[:i+1]
+	} else {
+		s.nested = s.nested[:i]
+	}
+}
+
+// findNested looks up name in s.nested. A name that has been reused refers to the newest savepoint.
+func (s *Savepoint) findNested(name string) (index int, ok bool) {
 	for i, nested := range slices.Backward(s.nested) {
-		if nested.name != command.Name {
-			continue
+		if nested.name == name {
+			return i, true
 		}
-
-		// Both commands destroy any later savepoints, but ROLLBACK TO keeps the one it names.
-		if command.Verb == "rollback" {
-			s.noteUndoneWrites(s.event.writersSince(nested.firstWrite))
-			s.nested = s.nested[:i+1]
-		} else {
-			s.nested = s.nested[:i]
-		}
-		return
 	}
+	return 0, false
 }
 
 // writersSince returns the sources of the writes from index first onward, except for savepoints
 // that have already been rolled back.
 func (e *Event) writersSince(first int) []Source {
-	return slices.DeleteFunc(slices.Clone(e.writes[first:]), func(writer Source) bool {
+	return slices.DeleteFunc(slices.Clone(e.savepoints.writes[first:]), func(writer Source) bool {
 		return writer.Savepoint != nil && writer.Savepoint.isRolledBack
 	})
 }
@@ -93,13 +101,13 @@ func (s *Savepoint) noteUndoneWrites(writers []Source) {
 		}
 
 		switch {
-		case slices.Contains(e.openSavepoints, writer.Savepoint):
+		case slices.Contains(e.savepoints.open, writer.Savepoint):
 			// The writer hasn't committed yet, so it can still be told.
 			writer.Savepoint.err = errOverlap
 		case writer.Savepoint != nil && writer.Savepoint.number > s.number:
 			// The writer began and committed inside s. Programs may rely on transactions nesting
 			// like that, so this is only logged.
-			e.hasUndoneCommitted = true
+			e.lostWork.hasUndoneCommitted = true
 		default:
 			e.fatalErr = errWritesUndone
 		}
@@ -109,7 +117,7 @@ func (s *Savepoint) noteUndoneWrites(writers []Source) {
 // mayHaveWritten reports whether s may have any writes of its own to undo, given the sources that
 // have written since it began.
 func (s *Savepoint) mayHaveWritten(writers []Source) bool {
-	return s.mayHaveCalledFunction || s.event.isExposed.Load() || slices.ContainsFunc(writers, s.covers)
+	return s.mayHaveCalledFunction || s.event.usage.isExposed.Load() || slices.ContainsFunc(writers, s.covers)
 }
 
 // covers reports whether writer expects a rollback of s to undo its writes.

@@ -3,12 +3,9 @@ package handlertx
 import (
 	"context"
 	"database/sql"
-	"fmt"
 	"slices"
+	"strconv"
 )
-
-// savepointPrefix is followed by a savepoint's number to form its name.
-const savepointPrefix = "idempotency_"
 
 // Savepoint emulates a transaction that the handler begins on the store's DB. Unlike real
 // transactions, savepoints can interfere with each other; overlap.go explains how that's detected.
@@ -21,7 +18,8 @@ type Savepoint struct {
 	number int
 	name   string
 
-	// firstWrite is the index in [Event.writes] of the first write that a rollback would undo.
+	// firstWrite is the index in [savepointStack.writes] of the first write that a rollback would
+	// undo.
 	firstWrite int
 
 	// nested lists the savepoints that the handler has created inside this one with its own SQL.
@@ -45,6 +43,16 @@ type Savepoint struct {
 	err error
 }
 
+// savepointStack tracks all of an event's savepoints.
+type savepointStack struct {
+	// begun counts the savepoints, and open lists those that haven't ended, oldest first.
+	begun int
+	open  []*Savepoint
+
+	// writes lists the source of each write that was made while a savepoint was open.
+	writes []Source
+}
+
 // Begin creates a savepoint in place of a transaction that the handler asked for. If ctx is
 // canceled, the savepoint is rolled back before the handler's next statement or the event's commit.
 func (e *Event) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, error) {
@@ -64,14 +72,14 @@ func (e *Event) beginLocked(ctx context.Context, options sql.TxOptions) (*Savepo
 	}
 	options.Isolation = level
 
-	e.savepointsBegun++
+	e.savepoints.begun++
 	s := &Savepoint{
 		event:          e,
 		ctx:            ctx,
 		options:        options,
-		number:         e.savepointsBegun,
-		name:           fmt.Sprint(savepointPrefix, e.savepointsBegun),
-		firstWrite:     len(e.writes),
+		number:         e.savepoints.begun,
+		name:           savepointName(e.savepoints.begun),
+		firstWrite:     len(e.savepoints.writes),
 		hazardsAtBegin: e.releaseHazards,
 	}
 
@@ -83,8 +91,12 @@ func (e *Event) beginLocked(ctx context.Context, options sql.TxOptions) (*Savepo
 		}
 	}
 
-	e.openSavepoints = append(e.openSavepoints, s)
+	e.savepoints.open = append(e.savepoints.open, s)
 	return s, nil
+}
+
+func savepointName(number int) string {
+	return "idempotency_" + strconv.Itoa(number)
 }
 
 // Commit keeps the savepoint's writes. If that's not possible, it rolls them back, just like a
@@ -102,7 +114,7 @@ func (s *Savepoint) Rollback() error {
 func (s *Savepoint) end(finish func(ctx context.Context) error) error {
 	ctx := context.WithoutCancel(s.ctx)
 	return s.event.guard(ctx, Source{Savepoint: s}, func() error {
-		if !slices.Contains(s.event.openSavepoints, s) {
+		if !slices.Contains(s.event.savepoints.open, s) {
 			return s.err
 		}
 		return finish(ctx)
@@ -132,7 +144,7 @@ func (s *Savepoint) release(ctx context.Context) error {
 	if s.canDelayRelease() {
 		// This may replace a spare savepoint that's nested in s, but releasing s releases that one
 		// too.
-		s.event.spareSavepoint.Store(&s.name)
+		s.event.spare.name.Store(&s.name)
 		s.markEnded()
 		return nil
 	}
@@ -154,8 +166,7 @@ func (s *Savepoint) release(ctx context.Context) error {
 // undo ends the savepoint and discards its writes. If it returns an error, the event can no longer
 // commit.
 func (s *Savepoint) undo(ctx context.Context) error {
-	e := s.event
-	writers := e.writersSince(s.firstWrite)
+	writers := s.event.writersSince(s.firstWrite)
 
 	// A savepoint that has only read has nothing to undo, so try to release it instead, which
 	// preserves the writes from other sources.
@@ -164,13 +175,21 @@ func (s *Savepoint) undo(ctx context.Context) error {
 			return nil
 		}
 	}
+
 	s.noteUndoneWrites(writers)
+	return s.rollBackOnServer(ctx)
+}
+
+// rollBackOnServer ends the savepoint and discards everything that was written since it began,
+// whatever the source.
+func (s *Savepoint) rollBackOnServer(ctx context.Context) error {
+	e := s.event
 
 	// The rollback destroys the later savepoints, so they have to be created again.
 	rollbackSQL := "rollback to savepoint " + s.name + ";\nrelease savepoint " + s.name
 	for _, later := range s.laterSavepoints() {
 		rollbackSQL += ";\nsavepoint " + later.name
-		later.firstWrite = len(e.writes)
+		later.firstWrite = len(e.savepoints.writes)
 		if later.hasRead {
 			// Any locks that protected those reads are released by the rollback.
 			later.err = errOverlap
@@ -187,7 +206,7 @@ func (s *Savepoint) undo(ctx context.Context) error {
 
 // laterSavepoints returns the open savepoints that began after s.
 func (s *Savepoint) laterSavepoints() []*Savepoint {
-	open := s.event.openSavepoints
+	open := s.event.savepoints.open
 	return open[slices.Index(open, s)+1:]
 }
 
@@ -198,7 +217,7 @@ func (s *Savepoint) markEnded() {
 	}
 
 	e := s.event
-	e.openSavepoints = slices.DeleteFunc(e.openSavepoints, func(open *Savepoint) bool { return open == s })
+	e.savepoints.open = slices.DeleteFunc(e.savepoints.open, func(open *Savepoint) bool { return open == s })
 }
 
 // execControl begins or ends one of the handler's transactions, normally by executing savepointSQL.
@@ -219,7 +238,8 @@ func (e *Event) execControl(ctx context.Context, savepointSQL, transactionSQL st
 // that fails. database/sql would roll them back too, but in the background, where it could undo the
 // handler's later statements or arrive after the commit.
 func (e *Event) undoCanceledSavepoints(ctx context.Context) {
-	for _, s := range slices.Backward(e.openSavepoints) {
+	// Going backward is safe although undo removes s, since that only moves the later entries.
+	for _, s := range slices.Backward(e.savepoints.open) {
 		if e.fatalErr != nil {
 			return
 		}

@@ -65,9 +65,14 @@ type Session struct {
 	// releaseHazards counts the calls that might cause a later RELEASE SAVEPOINT to fail.
 	releaseHazards int
 
-	isLost           bool
+	// isLost is set if the connection stopped working, and the handler isn't known to have caused
+	// that.
+	isLost bool
+
+	// isClosedByDriver is set if an error made the driver close a healthy connection.
 	isClosedByDriver bool
-	hasDeadlocked    bool
+
+	hasDeadlocked bool
 }
 
 // EndedSession returns a session that fails every statement with err.
@@ -140,7 +145,11 @@ func (s *Session) isOwnCancellationLocked(ctx context.Context, err error) bool {
 
 	// An earlier error without a code may be a broken connection, and the very reason for the
 	// cancellation.
-	return s.lastFailure == nil || sqlstate.Of(s.lastFailure) != "" || drivers.SQLiteCode(s.lastFailure) != 0
+	return s.lastFailure == nil || hasErrorCode(s.lastFailure)
+}
+
+func hasErrorCode(err error) bool {
+	return sqlstate.Of(err) != "" || drivers.SQLiteCode(err) != 0
 }
 
 // isCanceledWithCause reports whether the handler canceled ctx and gave an error as the cause, as
@@ -158,7 +167,7 @@ func isCanceledWithCause(ctx context.Context) bool {
 	}
 
 	cause := context.Cause(ctx)
-	//nolint:errorlint // An error that wraps either comes from other work.
+	//nolint:errorlint // A wrapped context error is another task's failure, so it counts as a cause.
 	return cause != context.Canceled && cause != context.DeadlineExceeded
 }
 

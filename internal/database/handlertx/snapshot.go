@@ -59,14 +59,12 @@ func (s *snapshot) noteRead(savepoint *Savepoint) {
 func (s *snapshot) observe(stmt statement, isEmpty bool, err error) (isStale bool) {
 	effects := stmt.effects
 	if effects.MayWrite {
-		number, _ := drivers.MySQLCode(err)
-		if isEmpty || number == sqlstate.Duplicate {
-			s.noteNoOpWrite(effects.Verb)
-		}
+		s.noteWrite(effects.Verb, isEmpty, err)
 		return false
 	}
 
-	// With [Guesser.RoutinesRead], MayRead is set even for statements that don't look for rows.
+	// With [IndirectReads.RoutinesRead], MayRead is set even for statements that don't look for
+	// rows.
 	isQuery := effects.MayRead && len(effects.Savepoints) == 0 && effects.Verb != "set"
 	if !isQuery || err != nil {
 		return false
@@ -80,7 +78,19 @@ func (s *snapshot) observe(stmt statement, isEmpty bool, err error) (isStale boo
 	return isOptimisticRetry || isFailedUpsert
 }
 
-func (s *snapshot) noteNoOpWrite(verb string) {
+// noteWrite records whether a write may have run into a row that the snapshot hides.
+func (s *snapshot) noteWrite(verb string, isEmpty bool, err error) {
+	// The first query takes the snapshot, which includes whatever the earlier writes ran into.
+	if len(s.queries) == 0 {
+		return
+	}
+
+	number, _ := drivers.MySQLCode(err)
+	isNoOp := isEmpty || number == sqlstate.Duplicate
+	if !isNoOp {
+		return
+	}
+
 	switch verb {
 	case "insert":
 		s.hasNoOpWrite = true
@@ -93,10 +103,7 @@ func (s *snapshot) noteNoOpWrite(verb string) {
 // noteQuery records a query, and reports whether it has run before with the same arguments.
 func (s *snapshot) noteQuery(stmt statement) (isRepeated bool) {
 	if s.queries == nil {
-		// The first query takes the snapshot, which includes whatever the earlier writes ran into.
 		s.queries = make(map[uint64]bool)
-		s.hasNoOpWrite = false
-		s.hasInsertConflict = false
 	}
 
 	hash := maphash.String(querySeed, fmt.Sprint(stmt.text, stmt.args))

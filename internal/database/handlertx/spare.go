@@ -1,6 +1,9 @@
 package handlertx
 
-import "context"
+import (
+	"context"
+	"sync/atomic"
+)
 
 // A spare savepoint is one that exists on the server but doesn't belong to any of the handler's
 // transactions. If a handler wraps its work in a transaction, spare savepoints save a round trip at
@@ -16,6 +19,20 @@ import "context"
 // before executing any of it, so a statement that failed to prepare would abort the event's
 // transaction before the savepoint existed.
 
+// firstSavepointName is the name of the only savepoint that the handler can adopt.
+var firstSavepointName = savepointName(1)
+
+// spareState tracks an event's spare savepoint, and whether the handler can adopt it.
+type spareState struct {
+	// name is nil if there's no spare savepoint.
+	name atomic.Pointer[string]
+
+	// isTxUsed is set once the handler has used the transaction, and startedWithBegin if that first
+	// use was a call to Begin.
+	isTxUsed         bool
+	startedWithBegin bool
+}
+
 // ExpectsBegin reports whether the store should create a spare savepoint, because the handler
 // started by beginning a transaction in the subscriber's previous event. A wrong prediction costs
 // one round trip.
@@ -27,16 +44,15 @@ func (e *Event) ExpectsBegin() bool {
 // AddSpareSavepoint registers a spare savepoint and returns the statement that creates it. The
 // store must execute that statement before the handler runs.
 func (e *Event) AddSpareSavepoint() string {
-	// The name must match the one that Begin gives the handler's first savepoint.
-	name := savepointPrefix + "1"
-	e.spareSavepoint.Store(&name)
+	name := firstSavepointName
+	e.spare.name.Store(&name)
 	return "savepoint " + name
 }
 
 // TakeSpareSavepoint unregisters the spare savepoint and returns the statement that releases it,
 // for the caller to execute. It returns "" if there's no spare savepoint.
 func (e *Event) TakeSpareSavepoint() string {
-	name := e.spareSavepoint.Swap(nil)
+	name := e.spare.name.Swap(nil)
 	if name == nil {
 		return ""
 	}
@@ -44,9 +60,10 @@ func (e *Event) TakeSpareSavepoint() string {
 }
 
 // ReleaseSpareSavepoint prepares the transaction for a statement by releasing the spare savepoint,
-// if there is one. While the handler is running, call it only inside [Session.Do].
+// if there is one. It counts as a use of the transaction, so no later Begin adopts a spare
+// savepoint. While the handler is running, call it only inside [Session.Do].
 func (e *Event) ReleaseSpareSavepoint(ctx context.Context) error {
-	e.isUsed = true
+	e.spare.isTxUsed = true
 
 	release := e.TakeSpareSavepoint()
 	if release == "" {
@@ -66,9 +83,10 @@ func (e *Event) ReleaseSpareSavepoint(ctx context.Context) error {
 }
 
 // adoptSpareSavepoint tries to use the store's spare savepoint for a transaction that the handler
-// is beginning, and reports whether it succeeded.
+// is beginning, and reports whether it succeeded. It also records whether one would have been
+// useful, for [Event.ExpectsBegin].
 func (e *Event) adoptSpareSavepoint() bool {
-	if e.isUsed || e.isBypassed.Load() {
+	if e.spare.isTxUsed || e.usage.isBypassed.Load() {
 		return false
 	}
 
@@ -77,9 +95,9 @@ func (e *Event) adoptSpareSavepoint() bool {
 		return false
 	}
 
-	e.isUsed = true
-	e.startedWithBegin = true
-	name := e.spareSavepoint.Swap(nil)
+	e.spare.isTxUsed = true
+	e.spare.startedWithBegin = true
+	name := e.spare.name.Swap(nil)
 	return name != nil
 }
 
@@ -87,17 +105,17 @@ func (e *Event) adoptSpareSavepoint() bool {
 // might fail, because the handler needs to get that error from Commit.
 func (s *Savepoint) canDelayRelease() bool {
 	e := s.event
-	mightFail := e.releaseHazards != s.hazardsAtBegin || e.mayHaveEnded.Load() || e.isBypassed.Load()
+	mightFail := e.releaseHazards != s.hazardsAtBegin || e.mayHaveEnded.Load() || e.usage.isBypassed.Load()
 	return !mightFail && len(s.laterSavepoints()) == 0 && e.conn.MayDelayRelease()
 }
 
 // updateExpectsBegin sets what [Event.ExpectsBegin] predicts for the subscriber's next event.
 func (e *Event) updateExpectsBegin() {
-	if e.startedWithBegin == e.ExpectsBegin() {
+	if e.spare.startedWithBegin == e.ExpectsBegin() {
 		return
 	}
 
-	if e.startedWithBegin {
+	if e.spare.startedWithBegin {
 		e.levels.startsWithBegin.Store(e.key.SubscriberID, true)
 	} else {
 		e.levels.startsWithBegin.Delete(e.key.SubscriberID)

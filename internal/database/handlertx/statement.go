@@ -48,15 +48,21 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 }
 
 func (e *Event) runLocked(ctx context.Context, stmt statement, execute ExecuteFunc) error {
-	e.hasSent.Store(true)
+	e.usage.hasSent.Store(true)
 	if stmt.effects.Writes {
-		e.hasWritten.Store(true)
+		e.usage.hasWritten.Store(true)
 	}
 
 	if err := e.ReleaseSpareSavepoint(ctx); err != nil {
 		return err
 	}
-	if err := e.admit(ctx, stmt); err != nil {
+	if err := e.admit(stmt); err != nil {
+		return err
+	}
+	if e.readsSnapshot(stmt) {
+		e.snapshot.noteRead(stmt.source.Savepoint)
+	}
+	if err := e.enforceReadOnly(ctx, stmt); err != nil {
 		return err
 	}
 	e.noteSideEffects(stmt.effects)
@@ -82,9 +88,9 @@ func (e *Event) effectsOf(text string) sqltext.Effects {
 	return effects
 }
 
-// admit returns an error if stmt must not run. It also records a read from MySQL's snapshot, and
-// arranges for PostgreSQL to reject a write in a read-only savepoint.
-func (e *Event) admit(ctx context.Context, stmt statement) error {
+// admit returns an error if stmt must not run, and gives up the attempt if the handler can't
+// recover from that.
+func (e *Event) admit(stmt statement) error {
 	savepoint := stmt.source.Savepoint
 	if savepoint != nil && savepoint.err != nil {
 		return savepoint.err
@@ -97,22 +103,29 @@ func (e *Event) admit(ctx context.Context, stmt statement) error {
 	}
 
 	if verb := stmt.effects.Commits; verb != "" {
-		return refusal{fmt.Errorf("%s commits the transaction on MySQL; execute it outside of handlers", verb)}
+		return refusal{error: fmt.Errorf("%s commits the transaction on MySQL; execute it outside of handlers", verb)}
 	}
 
-	if e.tracksSnapshot() && stmt.effects.MayRead {
-		if e.snapshot.isTooOldFor(savepoint) {
-			return e.restartAt(sql.LevelSerializable)
-		}
-		e.snapshot.noteRead(savepoint)
-	}
-
-	if writesInSavepoint && savepoint.options.ReadOnly && e.levels.Syntax == sqltext.PostgreSQL {
-		// This isn't set when the savepoint begins, because it would also reject the writes that
-		// the handler makes through other handles in the meantime.
-		return e.conn.Control(ctx, "set transaction read only")
+	if e.readsSnapshot(stmt) && e.snapshot.isTooOldFor(savepoint) {
+		return e.restartAt(sql.LevelSerializable)
 	}
 	return nil
+}
+
+func (e *Event) readsSnapshot(stmt statement) bool {
+	return e.tracksSnapshot() && stmt.effects.MayRead
+}
+
+// enforceReadOnly makes PostgreSQL reject stmt if it writes in a read-only savepoint. Doing so when
+// the savepoint begins would also reject the writes that the handler makes through other handles in
+// the meantime.
+func (e *Event) enforceReadOnly(ctx context.Context, stmt statement) error {
+	savepoint := stmt.source.Savepoint
+	isForbiddenWrite := stmt.effects.MayWrite && savepoint != nil && savepoint.options.ReadOnly
+	if !isForbiddenWrite || e.levels.Syntax != sqltext.PostgreSQL {
+		return nil
+	}
+	return e.conn.Control(ctx, "set transaction read only")
 }
 
 // noteSideEffects records what a statement that's about to run may do to the transaction and the

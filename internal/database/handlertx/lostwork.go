@@ -18,6 +18,19 @@ import (
 
 const refusalAdvice = "fix what the error names, and return such errors from the handler"
 
+// lostWork records the ways in which the handler's work may be incomplete.
+type lostWork struct {
+	// firstRefusal is the first error that the handler wouldn't have gotten from a pool.
+	firstRefusal error
+
+	// isInterrupted is set if the cancellation of the handler's context cut off some of its work.
+	isInterrupted bool
+
+	// hasUndoneCommitted is set if rolling back a savepoint also undid a committed one inside it,
+	// whose writes a pool would have kept.
+	hasUndoneCommitted bool
+}
+
 // refusal marks an error that the handler wouldn't have gotten from a pool. Existing handlers may
 // rely on carrying on after it, so a refusal is logged but doesn't itself prevent the commit.
 type refusal struct {
@@ -72,26 +85,26 @@ func (e *Event) noteLostWork(ctx context.Context, from Source, err error) {
 	case state != "":
 		// Any PostgreSQL error aborts the whole transaction, including the savepoints that had
 		// nothing to do with it.
-		for _, s := range e.openSavepoints {
+		for _, s := range e.savepoints.open {
 			s.isAbortedByOther = s != from.Savepoint
 		}
 	}
 }
 
 func (e *Event) noteRefusal(err error) {
-	if e.firstRefusal == nil {
-		e.firstRefusal = err
+	if e.lostWork.firstRefusal == nil {
+		e.lostWork.firstRefusal = err
 	}
 }
 
-// noteCanceled fails the attempt if ctx was canceled because the broker wants the message back. The
-// subscriber drops the ack in that case, and committing would make the redelivery a duplicate, so
-// the missing work would never be done. A timeout is different: the ack still counts, so the work
-// would be lost on a pool too.
+// noteCanceled makes [Event.BeforeCommit] fail if ctx was canceled because the broker wants the
+// message back. The subscriber drops the ack in that case, and committing would make the redelivery
+// a duplicate, so the missing work would never be done. A timeout is different: the ack still
+// counts, so the work would be lost on a pool too.
 func (e *Event) noteCanceled(ctx context.Context) {
 	handler := handlerctx.From(ctx)
 	if handler != nil && errors.Is(handler.Err(), context.Canceled) {
-		e.isInterrupted = true
+		e.lostWork.isInterrupted = true
 	}
 }
 
@@ -104,24 +117,24 @@ func (e *Event) isAbortedByOther(from Source) bool {
 
 	// If no savepoint is open, nothing is lost silently. The event can't commit unless the handler
 	// deliberately rolls back the failed work.
-	return !from.IsDirect && len(e.openSavepoints) > 0
+	return !from.IsDirect && len(e.savepoints.open) > 0
 }
 
 // logLostWork logs an error if the event is about to commit without some of its handler's work.
 func (e *Event) logLostWork(ctx context.Context) {
-	if !e.hasUndoneCommitted && e.firstRefusal == nil {
+	if !e.lostWork.hasUndoneCommitted && e.lostWork.firstRefusal == nil {
 		return
 	}
 	log := logs.To(e.logger).With(e.logFields()...)
 
-	if e.hasUndoneCommitted {
+	if e.lostWork.hasUndoneCommitted {
 		log.ErrorContext(ctx, logs.Mistake(logs.OverlappingTx,
 			"idempotency: a rollback also undid a committed transaction inside it; "+
 				"end one transaction before the next begins"))
 	}
-	if e.firstRefusal != nil {
+	if e.lostWork.firstRefusal != nil {
 		text := fmt.Sprintf("idempotency: %s; %s", logs.RefusedStatement, refusalAdvice)
-		log.ErrorContext(ctx, logs.Mistake(logs.RefusedStatement, text), "error", e.firstRefusal)
+		log.ErrorContext(ctx, logs.Mistake(logs.RefusedStatement, text), "error", e.lostWork.firstRefusal)
 	}
 }
 
