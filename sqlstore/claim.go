@@ -33,16 +33,12 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 	result, err := t.claim(ctx, c)
 	if err != nil {
 		t.discard(ctx)
-		return nil, nil, fmt.Errorf("sqlstore: claim: %w", claims.Explain(nil, err))
+		return nil, nil, fmt.Errorf("sqlstore: claim: %w", err)
 	}
 	if result.isNew {
 		return t, nil, nil
 	}
 
-	if err := t.confirmDuplicate(ctx, result); err != nil {
-		t.discard(ctx)
-		return nil, nil, fmt.Errorf("sqlstore: claim: %w", err)
-	}
 	t.release(ctx)
 	return nil, result.record, nil
 }
@@ -67,9 +63,25 @@ type claimResult struct {
 	hasStandbys bool
 }
 
-// claim inserts the event's claim and leaves the transaction open, or reads the existing claim if
-// the event is a duplicate.
+// claim either claims the event or confirms that it's a duplicate that can be acked.
 func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error) {
+	result, err := t.insertOrRead(ctx, c)
+	if err != nil {
+		return claimResult{}, claims.Explain(nil, err)
+	}
+	if result.isNew {
+		return result, nil
+	}
+
+	if err := t.confirmDuplicate(ctx, result); err != nil {
+		return claimResult{}, err
+	}
+	return result, nil
+}
+
+// insertOrRead inserts the event's claim and leaves the transaction open, or reads the existing
+// claim if the event is a duplicate.
+func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult, error) {
 	// During a replay, Peek looks for the claim without beginning a transaction. It recognizes a
 	// replay by the consecutive duplicates that are reported to Count below.
 	record, hasStandbys, err := t.store.claims.Peek(ctx, c.SubscriberID, t.readRecord)
@@ -164,6 +176,7 @@ func (t *tx) prepareSession(ctx context.Context) error {
 	}
 
 	// Release the spare savepoint first, or rolling back to it would undo the settings.
+	// ReleaseSpareSavepoint would count as the handler's first use of the transaction.
 	release := t.TakeSpareSavepoint()
 	if release != "" {
 		if _, err := t.exec(ctx, release); err != nil {

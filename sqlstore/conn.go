@@ -4,11 +4,9 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
-	"errors"
 	"fmt"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 )
 
@@ -43,6 +41,16 @@ type conn struct {
 	// [conn.IsValid].
 	isHealthy bool
 }
+
+var (
+	_ driver.ConnBeginTx       = (*conn)(nil)
+	_ driver.ExecerContext     = (*conn)(nil)
+	_ driver.NamedValueChecker = (*conn)(nil)
+	_ driver.Pinger            = (*conn)(nil)
+	_ driver.QueryerContext    = (*conn)(nil)
+	_ driver.SessionResetter   = (*conn)(nil)
+	_ driver.Validator         = (*conn)(nil)
+)
 
 // ExecContext implements [driver.ExecerContext].
 func (c *conn) ExecContext(ctx context.Context, text string, args []driver.NamedValue) (driver.Result, error) {
@@ -153,6 +161,10 @@ func (c *conn) run(ctx context.Context, text string, args []any, execute execute
 	if c.eventTx == nil {
 		return c.runOnPool(ctx, text, execute)
 	}
+	return c.runInEvent(ctx, text, args, execute)
+}
+
+func (c *conn) runInEvent(ctx context.Context, text string, args []any, execute executeFunc) error {
 	return c.eventTx.Run(ctx, c.source, text, args, func() (bool, error) {
 		return execute(c.eventTx.conn.Conn)
 	})
@@ -165,35 +177,29 @@ func (c *conn) join(ctx context.Context) error {
 		return nil
 	}
 
-	eventTx, err := c.store.txFromContext(ctx)
-	isUnbound := c.poolConn == nil && c.eventTx == nil
-	if isUnbound {
-		c.eventTx = eventTx
-		return err
+	isBound := c.poolConn != nil || c.eventTx != nil
+	if isBound {
+		return c.rejectOtherEvent(ctx)
 	}
 
-	// Once c is bound, the context matters only if it belongs to a different event.
-	if eventTx != nil && c.eventTx != nil && eventTx != c.eventTx {
-		_ = handlertx.Report(ctx, errOtherEvent) // This fails only if there's no running handler to report to.
-		return errOtherEvent
+	eventTx, err := c.store.txFromContext(ctx)
+	if err != nil {
+		return err
 	}
+	c.eventTx = eventTx
 	return nil
 }
 
-// txFromContext returns the event's transaction if ctx carries one from the store's pool, and nil
-// otherwise.
-func (s *Store) txFromContext(ctx context.Context) (*tx, error) {
-	owner := txOwner{store: s}
-
-	var eventTx *tx
-	_, _, err := handlerctx.Tx(ctx, func(raw any) bool {
-		eventTx = owner.find(raw)
-		return eventTx != nil
-	})
-	if errors.Is(err, idempotency.ErrTxEnded) {
-		// A goroutine that has outlived its handler must not fall back to writing on the pool.
-		handlerctx.From(ctx).ReportLateUse()
-		return nil, err
+// rejectOtherEvent reports and returns an error if c is bound to one event and ctx carries another.
+func (c *conn) rejectOtherEvent(ctx context.Context) error {
+	// The error means that ctx's handler has returned, which doesn't change what c is bound to.
+	eventTx, _ := c.store.txFromContext(ctx)
+	isOtherEvent := eventTx != nil && c.eventTx != nil && eventTx != c.eventTx
+	if !isOtherEvent {
+		return nil
 	}
-	return eventTx, nil
+
+	// This fails only if there's no running handler to report to.
+	_ = handlertx.Report(ctx, errOtherEvent)
+	return errOtherEvent
 }

@@ -15,53 +15,69 @@ var handlerTxs sync.Map
 
 // OpenRaw implements [handlerctx.LazyTx]. It returns the *sql.Tx that handlers get from the
 // middleware.
-//
-// Only a *sql.DB can create a *sql.Tx, so OpenRaw opens one whose [connector] forwards every
-// statement to t. Both start a goroutine, which is why they aren't created until a handler asks.
 func (t *tx) OpenRaw() any {
-	t.handlerMu.Lock()
-	defer t.handlerMu.Unlock()
-
-	if t.handlerTx != nil {
-		return t.handlerTx
-	}
-
-	// BeginTx can't fail here, because it doesn't reach the server.
-	t.handlerDB = sql.OpenDB(connector{store: t.store, eventTx: t})
-	t.handlerTx, _ = t.handlerDB.BeginTx(context.Background(), nil)
-	handlerTxs.Store(t.handlerTx, t)
-
-	// If endSession has already run, nothing else would close them.
-	if t.hasSessionEnded {
-		t.closeHandlerTxLocked()
-	}
-	return t.handlerTx
+	return t.proxy.open(t)
 }
 
 // endSession cuts off the handler's access to the transaction, and closes whatever the handler left
 // open.
 func (t *tx) endSession() {
 	t.End()
-	for _, prepared := range t.prepared {
-		_ = prepared.Close() // The COMMIT or ROLLBACK that follows reveals a broken connection.
+	t.prepared.closeAll()
+	t.proxy.close()
+}
+
+// txProxy owns a handler's *sql.Tx. It's safe for concurrent use.
+//
+// Only a *sql.DB can create a *sql.Tx, so txProxy opens one whose [connector] forwards every
+// statement to the event's transaction. Both start a goroutine, which is why they aren't created
+// until a handler asks.
+type txProxy struct {
+	// mu guards the fields below.
+	mu        sync.Mutex
+	db        *sql.DB
+	handlerTx *sql.Tx
+	isClosed  bool
+}
+
+// open returns the *sql.Tx for eventTx, creating it on the first call.
+func (p *txProxy) open(eventTx *tx) *sql.Tx {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if p.handlerTx != nil {
+		return p.handlerTx
 	}
 
-	t.handlerMu.Lock()
-	defer t.handlerMu.Unlock()
+	// BeginTx can't fail here, because it doesn't reach the server.
+	p.db = sql.OpenDB(connector{store: eventTx.store, eventTx: eventTx})
+	p.handlerTx, _ = p.db.BeginTx(context.Background(), nil)
+	handlerTxs.Store(p.handlerTx, eventTx)
 
-	t.hasSessionEnded = true
-	if t.handlerTx != nil {
-		t.closeHandlerTxLocked()
+	// If close has already run, nothing else would release them.
+	if p.isClosed {
+		p.releaseLocked()
+	}
+	return p.handlerTx
+}
+
+func (p *txProxy) close() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	p.isClosed = true
+	if p.handlerTx != nil {
+		p.releaseLocked()
 	}
 }
 
-func (t *tx) closeHandlerTxLocked() {
-	handlerTxs.Delete(t.handlerTx)
+func (p *txProxy) releaseLocked() {
+	handlerTxs.Delete(p.handlerTx)
 
 	// These calls only stop database/sql's goroutines. They don't reach the server, and Rollback is
 	// expected to fail.
-	_ = t.handlerTx.Rollback()
-	_ = t.handlerDB.Close()
+	_ = p.handlerTx.Rollback()
+	_ = p.db.Close()
 }
 
 // refusingTx is the [driver.Tx] behind a handler's *sql.Tx. Its methods always fail, because only

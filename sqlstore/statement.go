@@ -31,6 +31,11 @@ type statement struct {
 	preparedOn executor
 }
 
+var (
+	_ driver.StmtExecContext  = (*statement)(nil)
+	_ driver.StmtQueryContext = (*statement)(nil)
+)
+
 // Prepare implements [driver.Conn].
 //
 // A [conn] is never reused, so outside a transaction, database/sql calls Prepare again for every
@@ -63,33 +68,47 @@ func (s *statement) ExecContext(ctx context.Context, values []driver.NamedValue)
 func (s *statement) QueryContext(ctx context.Context, values []driver.NamedValue) (driver.Rows, error) {
 	args := toArgs(values)
 
-	var (
-		streamed *streamedRows
-		buffered *bufferedRows
-	)
-	err := s.conn.run(ctx, s.text, args, func(target executor) (isEmpty bool, err error) {
-		streamed, err = s.queryOn(ctx, target, args)
+	if err := s.conn.join(ctx); err != nil {
+		return nil, err
+	}
+
+	if s.conn.eventTx == nil {
+		return s.queryStreamed(ctx, args)
+	}
+	return s.queryBuffered(ctx, args)
+}
+
+func (s *statement) queryStreamed(ctx context.Context, args []any) (driver.Rows, error) {
+	var rows *streamedRows
+	err := s.conn.runOnPool(ctx, s.text, func(target executor) (isEmpty bool, err error) {
+		rows, err = s.queryOn(ctx, target, args)
+		return false, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return rows, nil
+}
+
+func (s *statement) queryBuffered(ctx context.Context, args []any) (driver.Rows, error) {
+	var rows *bufferedRows
+	err := s.conn.runInEvent(ctx, s.text, args, func(target executor) (isEmpty bool, err error) {
+		streamed, err := s.queryOn(ctx, target, args)
 		if err != nil {
 			return false, err
 		}
-		if s.conn.eventTx == nil {
-			return false, nil
-		}
 
-		buffered = bufferRows(streamed)
-		return len(buffered.remaining) == 0, buffered.err
+		rows = bufferRows(streamed)
+		return len(rows.remaining) == 0, rows.err
 	})
 
 	// If reading failed partway, the handler gets the error where it would on a pool: from the
 	// rows, after the ones that were read.
-	isErrorInRows := buffered != nil && buffered.err != nil
+	isErrorInRows := rows != nil && rows.err != nil
 	if err != nil && !isErrorInRows {
 		return nil, err
 	}
-	if buffered != nil {
-		return buffered, nil
-	}
-	return streamed, nil
+	return rows, nil
 }
 
 // Close implements [driver.Stmt].
@@ -103,7 +122,7 @@ func (s *statement) Close() error {
 		return s.prepared.Close()
 	}
 	return eventTx.Do(context.Background(), func() error {
-		eventTx.prepared = slices.DeleteFunc(eventTx.prepared, func(p *sql.Stmt) bool { return p == s.prepared })
+		eventTx.prepared.remove(s.prepared)
 		return s.prepared.Close()
 	})
 }
@@ -166,7 +185,7 @@ func (s *statement) prepareIfNeeded(ctx context.Context, target executor) {
 	s.preparedOn = target
 
 	if eventTx := s.conn.eventTx; eventTx != nil && s.prepared != nil {
-		eventTx.prepared = append(eventTx.prepared, s.prepared)
+		eventTx.prepared.add(s.prepared)
 	}
 }
 
@@ -187,4 +206,24 @@ func toArgs(values []driver.NamedValue) []any {
 func affectedNoRows(result sql.Result) bool {
 	affected, err := result.RowsAffected()
 	return err == nil && affected == 0
+}
+
+// preparedSet holds the prepared statements that a handler hasn't closed yet. While the handler is
+// running, the session's mutex guards it.
+type preparedSet struct {
+	open []*sql.Stmt
+}
+
+func (p *preparedSet) add(stmt *sql.Stmt) {
+	p.open = append(p.open, stmt)
+}
+
+func (p *preparedSet) remove(stmt *sql.Stmt) {
+	p.open = slices.DeleteFunc(p.open, func(open *sql.Stmt) bool { return open == stmt })
+}
+
+func (p *preparedSet) closeAll() {
+	for _, stmt := range p.open {
+		_ = stmt.Close() // The COMMIT or ROLLBACK that follows reveals a broken connection.
+	}
 }
