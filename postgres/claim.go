@@ -25,17 +25,13 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 	result, err := t.claim(ctx, c)
 	if err != nil {
 		t.discard(ctx)
-		return nil, nil, fmt.Errorf("postgres: claim: %w", claims.Explain(nil, err))
+		return nil, nil, fmt.Errorf("postgres: claim: %w", err)
 	}
 	if result.isNew {
 		t.mayHoldSessionLocks = true
 		return t, nil, nil
 	}
 
-	if err := t.confirmDuplicate(ctx, result); err != nil {
-		t.discard(ctx)
-		return nil, nil, fmt.Errorf("postgres: claim: %w", err)
-	}
 	_ = t.release(ctx) // The event is a duplicate even if the cleanup fails.
 	return nil, result.record, nil
 }
@@ -59,9 +55,25 @@ type claimResult struct {
 	hasStandbys bool
 }
 
-// claim inserts the event's claim and leaves the transaction open, or reads the existing claim if
-// the event is a duplicate.
+// claim either claims the event or confirms that it's a duplicate that can be acked.
 func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error) {
+	result, err := t.insertOrRead(ctx, c)
+	if err != nil {
+		return claimResult{}, claims.Explain(nil, err)
+	}
+	if result.isNew {
+		return result, nil
+	}
+
+	if err := t.confirmDuplicate(ctx, result); err != nil {
+		return claimResult{}, err
+	}
+	return result, nil
+}
+
+// insertOrRead inserts the event's claim and leaves the transaction open, or reads the existing
+// claim if the event is a duplicate.
+func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult, error) {
 	// During a replay, Peek looks for the claim without beginning a transaction. It recognizes a
 	// replay by the consecutive duplicates that are reported to Count below.
 	record, hasStandbys, err := t.store.claims.Peek(ctx, c.SubscriberID, t.readRecord)
@@ -86,16 +98,15 @@ func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error
 // beginAndInsert begins the transaction, inserts the claim and runs everything else that has to
 // precede the handler.
 func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (isDuplicate bool, err error) {
-	var isInserted bool
 	batch := &pgx.Batch{}
 	batch.BeginTx(pgx.TxOptions{IsoLevel: pgx.TxIsoLevel(tables.LevelName(t.Level))})
 	batch.Queue(t.store.claims.Claim, claims.Args(c)...).QueryRow(func(row pgx.Row) error {
 		err := row.Scan(t.claimed.Columns()...)
 		if errors.Is(err, pgx.ErrNoRows) {
 			// The insert returns no row if the claim already exists.
+			isDuplicate = true
 			return nil
 		}
-		isInserted = err == nil
 		return err
 	})
 	t.queueGateCheck(ctx, batch)
@@ -112,7 +123,7 @@ func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (isDuplica
 	if err := t.prepareSession(ctx); err != nil {
 		return false, err
 	}
-	return !isInserted, nil
+	return isDuplicate, nil
 }
 
 // queueGateCheck queues the query for the claim's gate, if it has one. The gate is parking's check

@@ -46,7 +46,7 @@ func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
 type commitAttempt struct {
 	startedAt time.Time
 
-	// mayHaveBeenSent is false if COMMIT definitely didn't reach the server.
+	// mayHaveBeenSent is false if the connection was already closed when the attempt started.
 	mayHaveBeenSent bool
 }
 
@@ -62,9 +62,9 @@ func (t *tx) tryCommit(ctx context.Context, produced []*message.Message) (commit
 
 	// COMMIT would release a spare savepoint, but the messages are inserted before that, and the
 	// savepoint may be read-only.
-	release := t.TakeSpareSavepoint()
-	if release != "" && len(produced) > 0 {
-		batch.Queue(release)
+	releaseSQL := t.TakeSpareSavepoint()
+	if releaseSQL != "" && len(produced) > 0 {
+		batch.Queue(releaseSQL)
 	}
 
 	t.queueClaimCheck(batch)

@@ -11,6 +11,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
 // Pool is the interface for your repositories to accept instead of *pgxpool.Pool. Both
@@ -117,7 +118,7 @@ type querier interface {
 	SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults
 }
 
-// target is where [DB] sends a call: a [joinedTx] or a [watchedQuerier].
+// target is where [DB] sends a call: a [joinedTx] or a [watchedPool].
 type target interface {
 	querier
 	beginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error)
@@ -134,7 +135,7 @@ func (db *DB) targetFor(ctx context.Context) target {
 		return endedTx(err)
 	}
 	if !isOwn {
-		return watchedQuerier{inner: db.pool, owner: owner, handler: handlerctx.From(ctx)}
+		return watchPool(db.pool, handlerctx.From(ctx))
 	}
 
 	// Owns has already checked the type. The source isn't copied, because code that uses DB doesn't
@@ -143,8 +144,23 @@ func (db *DB) targetFor(ctx context.Context) target {
 	return joinedTx{Tx: direct.Tx, eventTx: direct.eventTx}
 }
 
-// endedTx returns a transaction that fails every statement with err.
+// endedTx returns a transaction that fails every statement with err, and so needs no connection.
+// The statements still pass through an Event so that [handlertx.WatchJoining] sees them.
 func endedTx(err error) joinedTx {
 	event := &handlertx.Event{Session: handlertx.EndedSession(err)}
 	return joinedTx{eventTx: &tx{Event: event}}
+}
+
+// txOwner implements [unjoined.Pool]. It recognizes the transactions of every store on one pool.
+type txOwner struct {
+	pool *pgxpool.Pool
+}
+
+func (txOwner) Syntax() sqltext.Syntax {
+	return sqltext.PostgreSQL
+}
+
+func (o txOwner) Owns(raw any) bool {
+	direct, ok := raw.(handlerTx)
+	return ok && direct.eventTx.store.pool == o.pool
 }

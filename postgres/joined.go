@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"crypto/rand"
 	"database/sql"
 	"errors"
 	"strings"
@@ -16,16 +15,14 @@ import (
 // joinedTx is a [pgx.Tx] that runs a handler's statements in the event's transaction, or in a
 // savepoint within it. It passes each statement through [handlertx.Event], and buffers the results
 // so that the connection is free again when a method returns.
+//
+// Handlers get it wrapped in a [handlerTx], [repositoryTx] or [nestedTx], which define what Commit
+// and Rollback do.
 type joinedTx struct {
 	pgx.Tx
 
 	eventTx *tx
 	source  handlertx.Source
-
-	// savepointAlias is set if Tx is a savepoint from [joinedTx.Begin]. The Event tracks savepoints
-	// by name, but pgx doesn't reveal the real one, so this stands in for it. It's never sent to
-	// the server.
-	savepointAlias string
 }
 
 // Exec implements [pgx.Tx].
@@ -102,35 +99,6 @@ func (j joinedTx) Prepare(ctx context.Context, name, query string) (*pgconn.Stat
 		return err
 	})
 	return description, err
-}
-
-// Begin implements [pgx.Tx] by creating a savepoint.
-func (j joinedTx) Begin(ctx context.Context) (pgx.Tx, error) {
-	alias := "s" + rand.Text()
-
-	var savepoint pgx.Tx
-	err := j.run(ctx, "savepoint "+alias, func() (err error) {
-		savepoint, err = j.Tx.Begin(ctx)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return joinedTx{Tx: savepoint, eventTx: j.eventTx, source: j.source, savepointAlias: alias}, nil
-}
-
-// Commit releases a savepoint from [joinedTx.Begin], even if ctx is canceled. Otherwise, it would
-// report a failure although the savepoint's writes still commit with the event.
-func (j joinedTx) Commit(ctx context.Context) error {
-	ctx = context.WithoutCancel(ctx)
-	return j.run(ctx, "release "+j.savepointAlias, func() error { return j.Tx.Commit(ctx) })
-}
-
-// Rollback rolls back a savepoint from [joinedTx.Begin], even if ctx is canceled. Otherwise, the
-// event would commit the writes that the caller meant to undo.
-func (j joinedTx) Rollback(ctx context.Context) error {
-	ctx = context.WithoutCancel(ctx)
-	return j.run(ctx, "rollback to "+j.savepointAlias, func() error { return j.Tx.Rollback(ctx) })
 }
 
 // Conn implements [pgx.Tx]. Statements on the returned connection bypass the Event.

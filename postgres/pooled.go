@@ -8,7 +8,6 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
-	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
@@ -61,9 +60,26 @@ func (w watchedQuerier) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.Bat
 	return w.inner.SendBatch(ctx, batch)
 }
 
+// watch wraps poolTx so that its statements are reported too.
+func (w watchedQuerier) watch(poolTx pgx.Tx) pgx.Tx {
+	return watchedTx{
+		watchedQuerier: watchedQuerier{inner: poolTx, owner: w.owner, handler: w.handler},
+		fallbackTx:     fallbackTx{Tx: poolTx},
+	}
+}
+
+// watchedPool is the [target] for a context that doesn't carry an event's transaction.
+type watchedPool struct {
+	watchedQuerier
+}
+
+func watchPool(pool *pgxpool.Pool, handler *handlerctx.Context) watchedPool {
+	return watchedPool{watchedQuerier: watchedQuerier{inner: pool, owner: txOwner{pool: pool}, handler: handler}}
+}
+
 // beginTx implements [target]. It wraps the transaction only if there may be something to warn
 // about, so code that has nothing to do with a message gets the pool's own type.
-func (w watchedQuerier) beginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error) {
+func (w watchedPool) beginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error) {
 	isInHandler := unjoined.Note(w.handler, w.owner, "begin")
 
 	poolTx, err := w.owner.pool.BeginTx(ctx, options)
@@ -84,22 +100,15 @@ func (w watchedQuerier) beginTx(ctx context.Context, options pgx.TxOptions) (pgx
 	return &outerTx{Tx: poolTx, noteEnd: noteEnd}, nil
 }
 
-// watch wraps poolTx so that its statements are reported too.
-func (w watchedQuerier) watch(poolTx pgx.Tx) pgx.Tx {
-	return watchedTx{
-		watchedQuerier: watchedQuerier{inner: poolTx, owner: w.owner, handler: w.handler},
-		fallbackTx:     fallbackTx{Tx: poolTx},
-	}
-}
-
 // watchedTx is a transaction that a handler began on the pool.
 type watchedTx struct {
 	watchedQuerier
 	fallbackTx
 }
 
-// fallbackTx provides the methods of [pgx.Tx] that [watchedQuerier] lacks. If watchedTx embedded
-// pgx.Tx directly, the methods they share would be ambiguous.
+// fallbackTx provides the methods of [pgx.Tx] that [watchedQuerier] lacks, including any that a
+// later pgx release adds. If watchedTx embedded pgx.Tx directly, the methods they share would be
+// ambiguous.
 type fallbackTx struct {
 	pgx.Tx
 }
@@ -128,18 +137,4 @@ func (t *outerTx) Commit(ctx context.Context) error {
 func (t *outerTx) Rollback(ctx context.Context) error {
 	t.noteEnd()
 	return t.Tx.Rollback(ctx)
-}
-
-// txOwner implements [unjoined.Pool]. It recognizes the transactions of every store on one pool.
-type txOwner struct {
-	pool *pgxpool.Pool
-}
-
-func (txOwner) Syntax() sqltext.Syntax {
-	return sqltext.PostgreSQL
-}
-
-func (o txOwner) Owns(raw any) bool {
-	direct, ok := raw.(handlerTx)
-	return ok && direct.eventTx.store.pool == o.pool
 }

@@ -22,7 +22,7 @@ type bufferedResults struct {
 	// batch failed.
 	results []*bufferedRows
 
-	// callbacks holds the callback for each entry in results, or nil if it has none.
+	// callbacks holds the callback for each query in the batch, or nil if it has none.
 	callbacks []func(pgx.BatchResults) error
 
 	// consumed is the number of results that the handler has taken.
@@ -42,20 +42,7 @@ func sendAndBuffer(
 ) (*bufferedResults, error) {
 	callbacks := detachCallbacks(batch)
 	sent := pgxTx.SendBatch(ctx, batch)
-	r := &bufferedResults{BatchResults: sent, callbacks: callbacks}
-
-	// Stop at the first error, which Close returns again below.
-	for range batch.QueuedQueries {
-		rows, err := sent.Query()
-		if err != nil {
-			break
-		}
-		result := bufferRows(event, rows)
-		if result.err != nil {
-			break
-		}
-		r.results = append(r.results, result)
-	}
+	r := &bufferedResults{BatchResults: sent, results: bufferUntilError(event, sent, batch.Len()), callbacks: callbacks}
 
 	if err := sent.Close(); err != nil {
 		r.results = append(r.results, &bufferedRows{err: err})
@@ -67,13 +54,31 @@ func sendAndBuffer(
 // detachCallbacks removes the callbacks from batch and returns them. They may run statements of
 // their own, so they can't be called while the batch occupies the connection.
 func detachCallbacks(batch *pgx.Batch) []func(pgx.BatchResults) error {
-	// The extra entry is for an error that follows the last query's result.
-	callbacks := make([]func(pgx.BatchResults) error, batch.Len()+1)
+	callbacks := make([]func(pgx.BatchResults) error, batch.Len())
 	for i, query := range batch.QueuedQueries {
 		callbacks[i] = query.Fn
 		query.Fn = nil
 	}
 	return callbacks
+}
+
+// bufferUntilError reads up to count results. It stops at the first error, which sent.Close returns
+// again.
+func bufferUntilError(event *handlertx.Event, sent pgx.BatchResults, count int) []*bufferedRows {
+	var results []*bufferedRows
+	for range count {
+		rows, err := sent.Query()
+		if err != nil {
+			break
+		}
+
+		result := bufferRows(event, rows)
+		if result.err != nil {
+			break
+		}
+		results = append(results, result)
+	}
+	return results
 }
 
 func (r *bufferedResults) Query() (pgx.Rows, error) {
@@ -105,16 +110,23 @@ func (r *bufferedResults) Exec() (pgconn.CommandTag, error) {
 func (r *bufferedResults) Close() error {
 	r.captureError()
 	for r.err == nil && r.consumed < len(r.results) {
-		if callback := r.callbacks[r.consumed]; callback != nil {
-			r.err = callback(r) // The callback consumes its result.
-		} else {
-			r.consumed++
-		}
+		r.err = r.consumeNext()
 		r.captureError()
 	}
 
 	r.consumed = len(r.results)
 	return r.err
+}
+
+// consumeNext lets the next result's callback consume it, or skips the result if it has no
+// callback.
+func (r *bufferedResults) consumeNext() error {
+	hasCallback := r.consumed < len(r.callbacks) && r.callbacks[r.consumed] != nil
+	if !hasCallback {
+		r.consumed++
+		return nil
+	}
+	return r.callbacks[r.consumed](r)
 }
 
 // captureError fails the batch if the most recently consumed result has an error. A result can gain

@@ -40,6 +40,13 @@ type tx struct {
 	mayHoldSessionLocks bool
 }
 
+var (
+	_ idempotency.IsolatedTx = (*tx)(nil)
+	_ idempotency.SelfWaitTx = (*tx)(nil)
+	_ idempotency.SessionTx  = (*tx)(nil)
+	_ idempotency.TimedTx    = (*tx)(nil)
+)
+
 // acquireTx takes a connection from the pool and returns a transaction that hasn't begun yet. It
 // must eventually be released.
 func (s *Store) acquireTx(ctx context.Context, key idempotency.Key) (*tx, error) {
