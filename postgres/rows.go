@@ -1,6 +1,8 @@
 package postgres
 
 import (
+	"cmp"
+	"errors"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
@@ -9,6 +11,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 )
+
+var errNoCurrentRow = errors.New("no current row; call Next first, and check that it returns true")
 
 // bufferedRows implements [pgx.Rows] for a result that has been read into memory. An event's
 // transaction has only one connection, so unread rows would block the handler's other statements
@@ -63,6 +67,10 @@ func (r *bufferedRows) Next() bool {
 }
 
 func (r *bufferedRows) Scan(dest ...any) error {
+	if r.isErrorOnly() {
+		return r.err
+	}
+
 	if len(dest) == 1 {
 		if scanner, ok := dest[0].(pgx.RowScanner); ok {
 			r.err = scanner.ScanRow(r)
@@ -75,6 +83,10 @@ func (r *bufferedRows) Scan(dest ...any) error {
 }
 
 func (r *bufferedRows) Values() ([]any, error) {
+	if len(r.current) < len(r.fields) {
+		return nil, cmp.Or(r.err, errNoCurrentRow)
+	}
+
 	values := make([]any, len(r.current))
 	for i, field := range r.fields {
 		raw := r.current[i]
@@ -118,6 +130,9 @@ func (r *bufferedRows) RawValues() [][]byte {
 }
 
 func (r *bufferedRows) TypeMap() *pgtype.Map {
+	if r.isErrorOnly() {
+		return nil
+	}
 	return r.conn.TypeMap()
 }
 
@@ -127,6 +142,10 @@ func (r *bufferedRows) Conn() *pgx.Conn {
 		r.event.AllowBypass()
 	}
 	return r.conn
+}
+
+func (r *bufferedRows) isErrorOnly() bool {
+	return r.conn == nil
 }
 
 // firstRow implements [pgx.Row] on top of buffered rows, which don't need to be closed.
