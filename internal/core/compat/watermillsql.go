@@ -58,5 +58,10 @@ func canWrap(wrapper reflect.Value, txType reflect.Type) bool {
 	if wrapper.Kind() != reflect.Struct || wrapper.Type() == reflect.TypeFor[sql.Tx]() {
 		return false
 	}
-	return txType.AssignableTo(wrapper.Field(wrappedTxField).Type())
+	if wrapper.NumField() <= wrappedTxField {
+		return false
+	}
+
+	field := wrapper.Type().Field(wrappedTxField)
+	return field.IsExported() && txType.AssignableTo(field.Type)
 }
