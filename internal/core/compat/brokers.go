@@ -59,14 +59,24 @@ type Source struct {
 	broker string
 }
 
+// SplitsEvents reports whether each of the source's events is known to go to only one subscription.
+func (s Source) SplitsEvents() bool {
+	return s != Source{}
+}
+
 // SettingsOf returns the settings with which sub would subscribe to topic. If sub wraps subscribers
 // whose settings differ, nothing is known, because any of them may serve the topic.
 //
 // If an adapter renames a field, that setting reads as false and the startup warning about it
 // disappears.
 func SettingsOf(sub message.Subscriber, topic string) Settings {
-	var all []Settings
-	for _, c := range configsOf(sub) {
+	configs, isKnown := configsOf(sub)
+	if !isKnown {
+		return Settings{}
+	}
+
+	all := make([]Settings, 0, len(configs))
+	for _, c := range configs {
 		all = append(all, c.settings(topic))
 	}
 
@@ -83,8 +93,8 @@ func SettingsOf(sub message.Subscriber, topic string) Settings {
 // If an adapter renames the fields that prove this, the result is false. That's safe, since a
 // paused handler then just stays subscribed.
 func KeepsEvents(sub message.Subscriber) bool {
-	configs := configsOf(sub)
-	if len(configs) == 0 {
+	configs, isKnown := configsOf(sub)
+	if !isKnown {
 		return false
 	}
 
@@ -99,7 +109,8 @@ func KeepsEvents(sub message.Subscriber) bool {
 // CountsDeliveries reports whether any broker behind sub is known to support a delivery limit,
 // which dead-letters events that are returned too often.
 func CountsDeliveries(sub message.Subscriber) bool {
-	return slices.ContainsFunc(configsOf(sub), func(c config) bool {
+	configs, isKnown := configsOf(sub)
+	return isKnown && slices.ContainsFunc(configs, func(c config) bool {
 		return c.adapter == amqpAdapter
 	})
 }
@@ -137,8 +148,8 @@ func kafkaSettings(c config, topic string) Settings {
 }
 
 func kafkaSource(c config, topic string) Source {
-	group := readField[string](c, "ConsumerGroup")
-	brokers := readField[[]string](c, "Brokers")
+	group := fieldOrZero[string](c, "ConsumerGroup")
+	brokers := fieldOrZero[[]string](c, "Brokers")
 	if group == "" || brokers == nil {
 		return Source{}
 	}
@@ -173,7 +184,7 @@ func amqpSettings(c config, topic string) Settings {
 }
 
 func amqpSource(c config, topic string) Source {
-	generateName := readField[func(topic string) string](c, "Queue.GenerateName")
+	generateName := fieldOrZero[func(topic string) string](c, "Queue.GenerateName")
 	if generateName == nil || isAMQPStream(c) {
 		return Source{}
 	}
@@ -184,13 +195,13 @@ func amqpSource(c config, topic string) Source {
 		return Source{}
 	}
 
-	broker := readField[string](c, "Connection.AmqpURI")
-	if broker == "" {
+	broker := fieldOrZero[string](c, "Connection.AmqpURI")
+	if broker == "" && c.value.CanAddr() {
 		// A subscriber that was given an open connection needs no URI. All we know then is that its
-		// own subscriptions share a broker.
-		broker = c.identity()
+		// own subscriptions share a broker, so its address in memory stands in for the URI.
+		broker = fmt.Sprint(c.value.UnsafeAddr())
 	}
-	vhost := readField[string](c, "Connection.AmqpConfig.Vhost")
+	vhost := fieldOrZero[string](c, "Connection.AmqpConfig.Vhost")
 
 	return Source{
 		Name:   fmt.Sprintf("queue %q", queue),

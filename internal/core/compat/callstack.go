@@ -1,7 +1,6 @@
 package compat
 
 import (
-	"reflect"
 	"runtime"
 	"slices"
 	"strings"
@@ -38,18 +37,16 @@ func IsRetry(callers [2]uintptr) bool {
 	return isRetry
 }
 
-// HasInnerRetry reports whether middleware.Retry is on the stack between the caller and runHandler,
-// which must be a function. It returns false if runHandler isn't on the stack.
-func HasInnerRetry(runHandler any) bool {
-	outermost := runtime.FuncForPC(reflect.ValueOf(runHandler).Pointer()).Name()
-
+// HasInnerRetry reports whether middleware.Retry is on the stack between the caller and outermost.
+// It returns false if outermost isn't on the stack.
+func HasInnerRetry(outermost *runtime.Func) bool {
 	var callers [limits.MaxStackDepth]uintptr
 	depth := runtime.Callers(0, callers[:])
 	frames := runtime.CallersFrames(callers[:depth])
 
 	hasRetry := false
 	for frame, more := frames.Next(); more; frame, more = frames.Next() {
-		if frame.Function == outermost {
+		if frame.Function == outermost.Name() {
 			return hasRetry
 		}
 		if isRetryFrame(frame) {

@@ -2,7 +2,6 @@ package compat
 
 import (
 	"context"
-	"fmt"
 	"reflect"
 	"slices"
 	"strings"
@@ -19,9 +18,9 @@ import (
 // If a subscriber is unknown or a field has been renamed, the lookup finds nothing. [KeepsEvents]
 // and [SettingsOf] describe what happens then.
 
-// Boundary marks one of the library's own subscriber wrappers. If it's the type of a wrapper's
-// first field, [KeepsEvents] and [SettingsOf] don't look inside the wrapper, which leaves the
-// wrapper to inspect its inner subscriber itself.
+// Boundary marks one of the library's own subscriber wrappers. If a wrapper has a field of this
+// type, [KeepsEvents] and [SettingsOf] don't look inside the wrapper, which leaves the wrapper to
+// inspect its inner subscriber itself.
 type Boundary struct{}
 
 // subscriberType matches anything that a wrapper could subscribe to, even if it has no Close
@@ -41,58 +40,56 @@ type config struct {
 	owner reflect.Type
 }
 
-// configsOf returns the configuration of sub, or of every subscriber that sub wraps. It returns nil
-// if any of them is unknown, because that could be the one that serves the topic.
-func configsOf(sub message.Subscriber) []config {
+// configsOf returns the configuration of sub, or of every subscriber that sub wraps. If any of them
+// is unknown, so is the result, because that could be the one that serves the topic.
+func configsOf(sub message.Subscriber) (configs []config, isKnown bool) {
 	return collectConfigs(reflect.ValueOf(sub), 0)
 }
 
 // collectConfigs implements [configsOf]. The depth is limited in case subscribers refer to each
 // other.
-func collectConfigs(v reflect.Value, depth int) []config {
+func collectConfigs(v reflect.Value, depth int) (configs []config, isKnown bool) {
 	v = concrete(v)
 	if v.Kind() != reflect.Struct || depth > limits.MaxWrappers {
-		return nil
+		return nil, false
 	}
 
-	var configs []config
 	for i := range v.NumField() {
 		field := v.Field(i)
-		adapter := adapterOf(field.Type())
+		adapter, isConfig := adapterOf(field.Type())
 
 		switch {
-		case adapter != "":
+		case isConfig:
 			configs = append(configs, config{value: field, adapter: adapter, owner: v.Type()})
 
 		case field.Type().Implements(subscriberType):
-			inner := collectConfigs(field, depth+1)
-			if inner == nil {
-				return nil
+			inner, ok := collectConfigs(field, depth+1)
+			if !ok {
+				return nil, false
 			}
 			configs = append(configs, inner...)
 
 		case field.Type() == reflect.TypeFor[Boundary]():
-			return nil
+			return nil, false
 
 		case leadsToSubscriber(field.Type(), map[reflect.Type]bool{}):
 			// The wrapper may use subscribers that we can't inspect.
-			return nil
+			return nil, false
 		}
 	}
-	return configs
+	return configs, len(configs) > 0
 }
 
-// adapterOf returns the name of the adapter whose subscriber configuration has type t, or "" for
-// any other type.
-func adapterOf(t reflect.Type) string {
+// adapterOf returns the name of the adapter whose subscriber configuration has type t.
+func adapterOf(t reflect.Type) (string, bool) {
 	path, isAdapter := strings.CutPrefix(t.PkgPath(), "github.com/ThreeDotsLabs/watermill-")
 	isConfig := t.Name() == "Config" || t.Name() == "SubscriberConfig"
 	if !isAdapter || !isConfig {
-		return ""
+		return "", false
 	}
 
 	adapter, _, _ := strings.Cut(path, "/")
-	return adapter
+	return adapter, true
 }
 
 // leadsToSubscriber reports whether a value of type t can hold or return a subscriber, as a map
@@ -128,12 +125,6 @@ func isPrivateToWatermill(f reflect.StructField) bool {
 	return strings.HasPrefix(f.PkgPath, "github.com/ThreeDotsLabs/watermill/")
 }
 
-// identity returns a string that distinguishes c from the configuration of every other subscriber.
-// It requires c to be addressable, which it is if [readField] has found a field in it.
-func (c config) identity() string {
-	return fmt.Sprint(c.value.UnsafeAddr())
-}
-
 // hasField reports whether the field at path exists.
 func hasField(c config, path string) bool {
 	return c.lookup(path).IsValid()
@@ -145,9 +136,9 @@ func fieldEquals[T comparable](c config, path string, value T) bool {
 	return c.lookup(path).Equal(reflect.ValueOf(value))
 }
 
-// readField returns a copy of the field at path, or the zero value if there is no readable field of
-// type T.
-func readField[T any](c config, path string) T {
+// fieldOrZero returns a copy of the field at path, or the zero value if there is no readable field
+// of type T.
+func fieldOrZero[T any](c config, path string) T {
 	var result T
 
 	field := c.lookup(path)

@@ -53,12 +53,15 @@ func WithDelay(msg *message.Message) *message.Message {
 // returns an error.
 var delayWriter, _ = delay.NewPublisher(discardPublisher{}, delay.PublisherConfig{AllowNoDelay: true})
 
-// discardPublisher drops every message. It's never closed.
-type discardPublisher struct {
-	message.Publisher
-}
+// discardPublisher drops every message.
+type discardPublisher struct{}
 
 // Publish implements message.Publisher.
 func (discardPublisher) Publish(string, ...*message.Message) error {
+	return nil
+}
+
+// Close implements message.Publisher.
+func (discardPublisher) Close() error {
 	return nil
 }

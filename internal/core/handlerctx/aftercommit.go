@@ -21,7 +21,11 @@ func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error 
 // RunAfterCommit runs the [AfterCommit] callbacks that haven't run yet, and reports whether they
 // used up their shared timeout. Their errors are only logged, since the event has already
 // committed.
-func (c *Context) RunAfterCommit(ctx context.Context, timeout time.Duration, info func() event.Info) bool {
+func (c *Context) RunAfterCommit(
+	ctx context.Context,
+	timeout time.Duration,
+	info func() event.Info,
+) (hasTimedOut bool) {
 	callbacks := c.afterCommit
 	c.afterCommit = nil
 	if len(callbacks) == 0 {
@@ -62,8 +66,7 @@ type Waker interface {
 // WakeAfterCommit registers w to be woken by [Context.Wake], once for the whole batch. Unlike
 // [AfterCommit], it has no effect that a handler or a [Tracer] could observe.
 func (c *Context) WakeAfterCommit(w Waker) {
-	// If the handler has already returned, it's too late to register and there's nothing to do.
-	_ = whileRunning(c.firstInBatch(), func(first *Context) {
+	c.firstInBatch().ifRunning(func(first *Context) {
 		if !slices.Contains(first.wakers, w) {
 			first.wakers = append(first.wakers, w)
 		}

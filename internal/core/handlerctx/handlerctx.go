@@ -43,17 +43,14 @@ type Context struct {
 	// Events reads the event IDs of outgoing messages the way this handler would.
 	Events *event.Reader
 
-	// mu guards the fields below, except isAfterCommit. Nothing is added to afterCommit or wakers
-	// once the handler has returned, so from then on those two are used without the lock.
-	mu sync.Mutex
-
-	// hasEnded reports whether the handler has returned, and hasSucceeded whether it did so without
-	// an error.
-	hasEnded     bool
-	hasSucceeded bool
-
 	// isAfterCommit is true while the [AfterCommit] callbacks are running.
 	isAfterCommit atomic.Bool
+
+	// mu guards the fields below. Nothing is added to afterCommit or wakers once the handler has
+	// returned, so from then on those two are used without the lock.
+	mu sync.Mutex
+
+	state runState
 
 	// rollbackCause is why the transaction has to roll back, or nil if it may commit.
 	rollbackCause error
@@ -65,9 +62,18 @@ type Context struct {
 	outgoing    map[outgoingKey]bool
 }
 
-// contextKey finds the innermost *[Context]. [Context.Value] provides the value, [WithScope] hides
-// it from handlers that are left out, and [From] reads it. It can't be an argument, because the
-// user's code sits between the middleware and the stores, and only passes a context along.
+// runState says whether a handler has returned, and how.
+type runState uint8
+
+const (
+	stateRunning runState = iota
+	stateFailed
+	stateSucceeded
+)
+
+// contextKey finds the innermost *[Context]. [Context.Value] provides the value, [WithoutHandler]
+// hides it from handlers that are left out, and [From] reads it. It can't be an argument, because
+// the user's code sits between the middleware and the stores, and only passes a context along.
 type contextKey struct{}
 
 // From returns the context of the innermost handler that ctx belongs to, or nil if there is none.
@@ -77,6 +83,12 @@ func From(ctx context.Context) *Context {
 	return c
 }
 
+// WithoutHandler returns a context in which [From] finds no handler. An in-memory broker may
+// deliver a message with the context of the handler that published it.
+func WithoutHandler(ctx context.Context) context.Context {
+	return context.WithValue(ctx, contextKey{}, nil)
+}
+
 // Run calls handler with c as the message's context, and then ends c. It returns the cause that the
 // transaction was marked for rollback with, if any, and the handler's own error or panic.
 //
@@ -84,30 +96,34 @@ func From(ctx context.Context) *Context {
 func (c *Context) Run(handler func() error) (rollbackCause, err error) {
 	outer := c.Msg.Context()
 	c.Msg.SetContext(c)
+	defer c.Msg.SetContext(outer)
 
-	// The cleanup is deferred so that it also happens if the handler calls runtime.Goexit. It fills
-	// in the rollbackCause result.
-	hasSucceeded := false
-	defer func() {
-		rollbackCause = c.End(hasSucceeded)
-		c.Msg.SetContext(outer)
-	}()
+	// A handler that calls runtime.Goexit never returns, but c still has to end.
+	defer c.end(stateFailed)
 
-	err = fault.Guard(handler)
-	hasSucceeded = err == nil
-	return nil, err
+	if err := fault.Guard(handler); err != nil {
+		return c.end(stateFailed), err
+	}
+	return c.end(stateSucceeded), nil
 }
 
 // End records that the handler has returned, after which c refuses access to the transaction. It
 // returns the cause that the transaction was marked for rollback with, if any. End may be called
 // more than once.
 func (c *Context) End(hasSucceeded bool) (rollbackCause error) {
+	if hasSucceeded {
+		return c.end(stateSucceeded)
+	}
+	return c.end(stateFailed)
+}
+
+// end moves c to the given state, unless the handler has already succeeded.
+func (c *Context) end(state runState) (rollbackCause error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	c.hasEnded = true
-	if hasSucceeded {
-		c.hasSucceeded = true
+	if c.state != stateSucceeded {
+		c.state = state
 	}
 	return c.rollbackCause
 }
@@ -121,7 +137,7 @@ func (c *Context) IsRunning() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	return !c.hasEnded
+	return c.state == stateRunning
 }
 
 // Value implements context.Context. A handler that asks for watermill-sql's transaction gets the
@@ -139,9 +155,8 @@ func (c *Context) Value(key any) any {
 	c.Tracer.TxUsed(c)
 	replacement, err := compat.ReplaceTx(value, OpenTx(c.Tx))
 	if err != nil {
-		// Value can't return an error, so fail the attempt instead. MarkRollback itself only fails
-		// if the handler has already returned.
-		_ = MarkRollback(c, err)
+		// Value can't return an error, so fail the attempt instead.
+		c.ifRunning(func(c *Context) { c.markRollbackLocked(err) })
 	}
 	return replacement
 }
@@ -168,12 +183,21 @@ func whileRunning(ctx context.Context, fn func(c *Context)) error {
 		return errNoHandler
 	}
 
+	wasRunning := c.ifRunning(fn)
+	if !wasRunning {
+		return fmt.Errorf("idempotency: event %q: %w; the handler has returned", c.Key.EventID, fault.ErrTxEnded)
+	}
+	return nil
+}
+
+// ifRunning calls fn with c's lock held, unless the handler has returned.
+func (c *Context) ifRunning(fn func(c *Context)) (wasRunning bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if c.hasEnded {
-		return fmt.Errorf("idempotency: event %q: %w; the handler has returned", c.Key.EventID, fault.ErrTxEnded)
+	if c.state != stateRunning {
+		return false
 	}
 	fn(c)
-	return nil
+	return true
 }

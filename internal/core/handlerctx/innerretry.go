@@ -2,6 +2,7 @@ package handlerctx
 
 import (
 	"fmt"
+	"reflect"
 	"runtime"
 	"slices"
 
@@ -42,7 +43,8 @@ func (c *Context) Done() <-chan struct{} {
 // context, Retry calls that context's Done instead of ours. Nothing then reveals that a run has
 // failed, so all we can do is warn that Retry is there.
 func HasInnerRetry() bool {
-	return compat.HasInnerRetry((*Context).Run)
+	run := runtime.FuncForPC(reflect.ValueOf((*Context).Run).Pointer())
+	return compat.HasInnerRetry(run)
 }
 
 // handlerRun identifies a call to a handler that was created by idempotency.Handler.
@@ -53,7 +55,7 @@ type handlerRun struct {
 
 // Enter records that a handler created by idempotency.Handler is about to process msg. If it has
 // already done so in this transaction, Enter returns an error and marks the transaction for
-// rollback.
+// rollback. That error replaces any earlier cause.
 //
 // Functions can't be compared, so each handler identifies itself with a unique pointer.
 func (c *Context) Enter(handlerID *byte, msg *message.Message) error {

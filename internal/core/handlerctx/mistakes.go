@@ -27,6 +27,10 @@ type outgoingKey struct {
 	eventID string
 }
 
+// anyOutbox is the outbox name for messages that the handler returns, which are compared with the
+// messages of every outbox.
+const anyOutbox = ""
+
 // Report records a mistake for [Context.LogMistakes]. Use it for an error that a handler might
 // ignore, where [MarkRollback] would break existing programs. Like MarkRollback, it returns an
 // error if ctx doesn't belong to a running handler.
@@ -37,8 +41,7 @@ func Report(ctx context.Context, label logs.Label, advice string, cause error) e
 }
 
 // NoteOutgoing records outgoing messages, and reports any that has the same topic and event ID as
-// an earlier one from this run. outbox is empty for messages that the handler returns, which are
-// compared with the messages of every outbox. c may be nil.
+// an earlier one from this run. outbox is an outbox's table, or [anyOutbox]. c may be nil.
 func (c *Context) NoteOutgoing(outbox, topic string, messages []*message.Message) {
 	if c == nil || len(messages) == 0 {
 		return
@@ -62,7 +65,7 @@ func (c *Context) NoteOutgoing(outbox, topic string, messages []*message.Message
 			})
 		}
 
-		keyIfReturned := outgoingKey{topic: topic, eventID: id}
+		keyIfReturned := outgoingKey{outbox: anyOutbox, topic: topic, eventID: id}
 		c.outgoing[key] = true
 		c.outgoing[keyIfReturned] = true
 	}
@@ -102,9 +105,9 @@ func (c *Context) NoteRepublished(topic string, messages []*message.Message) {
 	}
 }
 
-// LogMistakes logs the recorded mistakes. Call it just before the commit, so that a crash can't
-// hide a mistake that was committed. A failed attempt doesn't need it, because it reports its own
-// error.
+// LogMistakes logs the mistakes recorded since the last call. Call it just before the commit, so
+// that a crash can't hide a mistake that was committed. A failed attempt doesn't need it, because
+// it reports its own error.
 //
 // Mistakes are logged for every event rather than once per handler, since an operator needs all the
 // event IDs to repair the damage.

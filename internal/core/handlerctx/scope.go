@@ -29,12 +29,8 @@ const (
 // messages.
 type scopeKey struct{}
 
-// WithScope returns a context whose innermost scope is scope. With [LeftOut], the context also
-// stops leading to the handler that published the message.
+// WithScope returns a context whose innermost scope is scope.
 func WithScope(ctx context.Context, scope Scope) context.Context {
-	if scope == LeftOut {
-		ctx = context.WithValue(ctx, contextKey{}, nil)
-	}
 	return context.WithValue(ctx, scopeKey{}, scope)
 }
 

@@ -53,7 +53,7 @@ func (c *Context) ReportLateUse() {
 	}
 
 	c.mu.Lock()
-	isWorkLost := c.hasSucceeded && c.rollbackCause == nil
+	isWorkLost := c.state == stateSucceeded && c.rollbackCause == nil
 	c.mu.Unlock()
 
 	if isWorkLost {

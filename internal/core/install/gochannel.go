@@ -29,8 +29,8 @@ type goChannelGuard struct {
 	closing <-chan struct{}
 }
 
-// guardGoChannel adds a [goChannelGuard] if the handler needs one. Call it before the first
-// message.
+// guardGoChannel adds a [goChannelGuard] if the handler needs one. The publisher's decorator can't
+// do that, because it doesn't know which handler it's called for.
 func (s *subscription) guardGoChannel(closing <-chan struct{}) {
 	if s.publisher == nil || !compat.ReachesGoChannel(s.publisher.Publisher) {
 		return
@@ -51,7 +51,7 @@ func (g *goChannelGuard) Publish(topic string, messages ...*message.Message) err
 	case <-g.closing:
 	}
 
-	readers := g.installation.readers.active(topic)
+	readers := g.installation.readers.snapshot(topic)
 
 	// Publish even during a shutdown, since a subscriber outside the router may still be listening.
 	if err := g.Publisher.Publish(topic, messages...); err != nil {
@@ -96,7 +96,8 @@ func (r *topicReaders) removeStopped(topic string) {
 	}
 }
 
-func (r *topicReaders) active(topic string) []<-chan struct{} {
+// snapshot returns the Done channels of a topic's subscriptions.
+func (r *topicReaders) snapshot(topic string) []<-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 

@@ -15,7 +15,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"weak"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -123,33 +122,13 @@ func (i *Installer) Install(router *message.Router, handlers ...string) {
 	})
 }
 
-// setUpRouter carries out one call to Install, which was given names. It reports all setup errors
-// at once.
-func (i *Installer) setUpRouter(router *message.Router, names []string) error {
-	handlers := slices.Sorted(maps.Keys(router.Handlers()))
-	own, installations := i.installationOn(router)
+// setUpRouter carries out one call to Install.
+func (i *Installer) setUpRouter(router *message.Router, names selection) error {
+	own, installations := i.ensureInstallation(router)
 
-	errs := i.checkNames(names, handlers)
-
-	tags := parkingTags(router)
-	for _, handler := range handlers {
-		if !i.selects(names, handler) {
-			continue
-		}
-		if _, err := own.handlers.register(i, handler, i.idOwner(names, handler), tags[handler]); err != nil {
-			errs = append(errs, err)
-		}
-		if err := checkSingleMiddleware(handler, own, installations); err != nil {
-			errs = append(errs, err)
-		}
-	}
-
-	if len(errs) > 0 {
-		// The router won't start, so none of its middlewares needs its subscriber IDs.
-		for _, in := range finishStartup(weak.Make(router)) {
-			in.handlers.release()
-		}
-		return errors.Join(errs...)
+	if err := i.registerHandlers(router, names, own, installations); err != nil {
+		abortStartup(router)
+		return err
 	}
 
 	own.selections = append(own.selections, names)
@@ -157,9 +136,35 @@ func (i *Installer) setUpRouter(router *message.Router, names []string) error {
 	return nil
 }
 
+// registerHandlers gives the selected handlers their subscriber IDs. It reports all setup errors at
+// once.
+func (i *Installer) registerHandlers(
+	router *message.Router,
+	names selection,
+	own *installation,
+	installations []*installation,
+) error {
+	handlers := slices.Sorted(maps.Keys(router.Handlers()))
+	errs := i.checkNames(names, handlers)
+
+	tags := parkingTags(router)
+	for _, handler := range handlers {
+		if !i.selects(names, handler) {
+			continue
+		}
+		if err := own.register(handler, i.idOwner(names, handler), tags); err != nil {
+			errs = append(errs, err)
+		}
+		if err := checkSingleMiddleware(handler, own, installations); err != nil {
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(errs...)
+}
+
 // checkNames returns an error for each name passed to Install that isn't one of the router's
 // handlers, or that WithHandlers leaves out.
-func (i *Installer) checkNames(names, handlers []string) []error {
+func (i *Installer) checkNames(names selection, handlers []string) []error {
 	var errs []error
 	for _, name := range names {
 		switch {
@@ -176,11 +181,11 @@ func (i *Installer) checkNames(names, handlers []string) []error {
 }
 
 // selects reports whether a call to Install with the given names covers a handler.
-func (i *Installer) selects(names []string, handler string) bool {
+func (i *Installer) selects(names selection, handler string) bool {
 	if compat.IsRelay(handler) || !i.isChosen(handler) {
 		return false
 	}
-	return len(names) == 0 || slices.Contains(names, handler)
+	return names.isWholeRouter() || slices.Contains(names, handler)
 }
 
 // isChosen reports whether WithHandlers allows a handler to be protected.
@@ -191,8 +196,8 @@ func (i *Installer) isChosen(handler string) bool {
 // idOwner returns the owner to reserve a handler's subscriber ID for. Handlers that have a fixed ID
 // and are named in the same call to Install share their claims on purpose, so they own the ID
 // together.
-func (i *Installer) idOwner(names []string, handler string) string {
-	if i.HasOneID && len(names) > 0 {
+func (i *Installer) idOwner(names selection, handler string) string {
+	if i.HasOneID && !names.isWholeRouter() {
 		return strings.Join(slices.Sorted(slices.Values(names)), ", ")
 	}
 	return handler
@@ -208,4 +213,11 @@ func checkSingleMiddleware(handler string, own *installation, installations []*i
 		}
 	}
 	return nil
+}
+
+// selection holds the handler names that were passed to one call to Install.
+type selection []string
+
+func (s selection) isWholeRouter() bool {
+	return len(s) == 0
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/produced"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // installation is the state of one [Installer] on one router. Repeated calls to Install for the
@@ -19,11 +20,12 @@ type installation struct {
 	innermost    *innermost
 	idle         produced.Idle
 	leftOut      leftOutMessages
+	noCoverage   noCoverageNotice
 	readers      topicReaders
 	searchBudget searchBudget
 
-	// selections holds the handler names that were passed to each call to Install.
-	selections [][]string
+	// selections has an entry for each call to Install.
+	selections []selection
 
 	// parkingIDs is where package parking records the subscriber IDs that its subscribers are using
 	// on this router.
@@ -48,44 +50,63 @@ func newInstallation(installer *Installer, router *message.Router) *installation
 
 // covers reports whether this installation protects a handler.
 func (in *installation) covers(handler string) bool {
-	return slices.ContainsFunc(in.selections, func(names []string) bool {
+	return slices.ContainsFunc(in.selections, func(names selection) bool {
 		return in.installer.selects(names, handler)
 	})
 }
 
-// expectedID returns the subscriber ID that a handler has or would get, without registering the
-// handler. It returns "" if the options don't give the handler an ID.
-func (in *installation) expectedID(handler string) string {
-	if entry := in.handlers.find(handler); entry != nil {
-		return entry.id
+// register gives a handler the subscriber ID from its parking tag if it has one, and otherwise the
+// ID from the options.
+func (in *installation) register(handler, owner string, tags map[string]parked.Tag) error {
+	if tag := tags[handler]; hasOwnID(tag) {
+		return in.registerTagged(handler, owner, tag)
 	}
 
-	// A handler that was added after router.Run is registered when its first message arrives, and
-	// the error is reported then.
-	id, _ := in.installer.SubscriberIDOf(handler)
-	return id
+	id, err := in.installer.SubscriberIDOf(handler)
+	if err != nil {
+		return err
+	}
+	return in.handlers.register(handler, owner, in.installer.keyOf(id))
 }
 
-// addSubscription counts a new subscription. The first one starts the router's background jobs.
-func (in *installation) addSubscription(topic string) {
+// expectedID returns the subscriber ID that a handler has or would get, without registering the
+// handler.
+func (in *installation) expectedID(handler string) (id string, ok bool) {
+	if entry, ok := in.handlers.find(handler); ok {
+		return entry.id, true
+	}
+	return in.installer.configuredID(handler)
+}
+
+// configuredID returns the subscriber ID that the options give a handler, if any. A handler that is
+// left out or uses parking.Subscriber doesn't need one, and any other handler gets an error when
+// it's registered.
+func (i *Installer) configuredID(handler string) (id string, ok bool) {
+	id, err := i.SubscriberIDOf(handler)
+	return id, err == nil
+}
+
+// retain keeps the background jobs running and the subscriber IDs reserved for one subscription,
+// until release is called. Calling release again does nothing.
+func (in *installation) retain(topic string) (release func()) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 
-	in.installer.topics.add(topic, 1)
+	in.installer.topics.add(topic)
 	in.subscriptions++
 	if in.subscriptions == 1 {
 		in.handlers.reacquire()
 		in.stopJobs = in.startJobs()
 	}
+	return sync.OnceFunc(func() { in.release(topic) })
 }
 
-// removeSubscription undoes addSubscription. Removing the last subscription stops the background
-// jobs and releases the subscriber IDs.
-func (in *installation) removeSubscription(topic string) {
+// release undoes one call to retain.
+func (in *installation) release(topic string) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 
-	in.installer.topics.add(topic, -1)
+	in.installer.topics.remove(topic)
 	in.subscriptions--
 	if in.subscriptions == 0 {
 		in.stopJobs()
@@ -106,7 +127,8 @@ func (in *installation) startJobs() context.CancelFunc {
 	return stop
 }
 
-// HasSubscription reports whether a handler on any of the middleware's routers is subscribed to topic.
+// HasSubscription reports whether a handler on any of the middleware's routers is subscribed to
+// topic.
 func (i *Installer) HasSubscription(topic string) bool {
 	return i.topics.has(topic)
 }
@@ -117,11 +139,18 @@ type topicCounter struct {
 	subscriptions map[string]int
 }
 
-func (c *topicCounter) add(topic string, delta int) {
+func (c *topicCounter) add(topic string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	c.subscriptions[topic] += delta
+	c.subscriptions[topic]++
+}
+
+func (c *topicCounter) remove(topic string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.subscriptions[topic]--
 	if c.subscriptions[topic] == 0 {
 		delete(c.subscriptions, topic)
 	}

@@ -12,6 +12,13 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 )
 
+// markLeftOut prepares a message for a handler that the installation doesn't cover.
+func (in *installation) markLeftOut(msg *message.Message) {
+	ctx := handlerctx.WithoutHandler(msg.Context())
+	msg.SetContext(handlerctx.WithScope(ctx, handlerctx.LeftOut))
+	in.leftOut.add(msg)
+}
+
 // leftOutMessages remembers the messages that were delivered to handlers that an installation
 // doesn't cover.
 //
@@ -21,25 +28,10 @@ import (
 type leftOutMessages struct {
 	// messages is a set of weak pointers to the messages.
 	messages sync.Map
-
-	// isNothingCovered is true while every handler on the router is left out. We wait for the first
-	// message before logging that, because more handlers may be added after startup.
-	isNothingCovered atomic.Bool
-
-	logOnce sync.Once
 }
 
-// add marks msg's context as left out, and remembers msg until it's garbage collected.
-func (l *leftOutMessages) add(msg *message.Message, logger watermill.LoggerAdapter) {
-	if l.isNothingCovered.Load() {
-		l.logOnce.Do(func() {
-			logger.Info("idempotency: no handler is protected so far; "+
-				"if one should be, correct the function of WithHandlers", nil)
-		})
-	}
-
-	msg.SetContext(handlerctx.WithScope(msg.Context(), handlerctx.LeftOut))
-
+// add remembers msg until it's garbage collected.
+func (l *leftOutMessages) add(msg *message.Message) {
 	key := weak.Make(msg)
 	l.messages.Store(key, true)
 	runtime.AddCleanup(msg, l.remove, key)
@@ -52,4 +44,22 @@ func (l *leftOutMessages) remove(key weak.Pointer[message.Message]) {
 func (l *leftOutMessages) has(msg *message.Message) bool {
 	_, ok := l.messages.Load(weak.Make(msg))
 	return ok
+}
+
+// noCoverageNotice tells the user that every handler on a router is left out. It's logged with a
+// message rather than at startup, because more handlers may be added in between.
+type noCoverageNotice struct {
+	isDue atomic.Bool
+	once  sync.Once
+}
+
+func (n *noCoverageNotice) logIfDue(logger watermill.LoggerAdapter) {
+	if !n.isDue.Load() {
+		return
+	}
+
+	n.once.Do(func() {
+		logger.Info("idempotency: no handler is protected so far; "+
+			"if one should be, correct the function of WithHandlers", nil)
+	})
 }

@@ -83,7 +83,7 @@ func (i *Installer) holdWithoutContext() error {
 	i.Outages.Enter(fault.ReasonSetup, err, nil)
 	defer i.Outages.Leave(fault.ReasonSetup)
 
-	<-time.After(i.MaxHold)
+	time.Sleep(i.MaxHold)
 	return err
 }
 

@@ -1,17 +1,16 @@
 package install
 
 import (
-	"cmp"
-
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // findParkingHost gives one of package parking's subscribers access to the middleware's store,
 // logger and subscriber IDs. The subscriber calls it through [parked.FindHost] while subscribing.
-// It returns nil if this middleware doesn't know the subscriber's handler.
+// If this middleware doesn't know the subscriber's handler, the host is nil, which makes FindHost
+// ask the router's other middlewares.
 func (s *subscription) findParkingHost(tag parked.Tag) (*parked.Host, error) {
 	// parking.Wrap has no tag until it knows its handler's subscriber ID.
-	if tag == (parked.Tag{}) {
+	if !hasOwnID(tag) {
 		return s.hostForOwnHandler()
 	}
 
@@ -32,32 +31,51 @@ func (s *subscription) hostForOwnHandler() (*parked.Host, error) {
 	}
 
 	in := s.installation
-	if in.covers(handler) {
-		id, err := s.SubscriberID(handler)
-		return in.newHost(id), err
+	if !in.covers(handler) {
+		return in.hostForLeftOutHandler(handler), nil
 	}
 
-	// The handler is left out, so it's fine if the options don't give it an ID.
-	id, _ := in.installer.SubscriberIDOf(handler)
-	host := in.newHost(cmp.Or(id, handler))
+	id, err := s.SubscriberID(handler)
+	if err != nil {
+		return nil, err
+	}
+	return in.newHost(id), nil
+}
+
+func (in *installation) hostForLeftOutHandler(handler string) *parked.Host {
+	id, ok := in.installer.configuredID(handler)
+	if !ok {
+		id = handler
+	}
+
+	host := in.newHost(id)
 	host.IsLeftOut = true
-	return host, nil
+	return host
 }
 
 // hostForTaggedHandler returns the host for a subscriber from parking.Subscriber, which brings its
 // own subscriber ID.
 func (in *installation) hostForTaggedHandler(handler string, tag parked.Tag) (*parked.Host, error) {
 	// A handler that was added after router.Run isn't registered under the tag's ID yet.
-	entry := in.handlers.find(handler)
-	if entry == nil || entry.id != tag.SubscriberID {
-		if _, err := in.handlers.register(in.installer, handler, handler, tag); err != nil {
+	entry, ok := in.handlers.find(handler)
+	if !ok || entry.id != tag.SubscriberID {
+		if err := in.registerTagged(handler, handler, tag); err != nil {
 			return nil, err
 		}
 	}
 
 	// The tag provides the ID, so it's fine if the options don't.
-	defaultID, _ := in.installer.SubscriberIDOf(handler)
+	defaultID, _ := in.installer.configuredID(handler)
 	return in.newHost(defaultID), nil
+}
+
+// registerTagged gives a handler the subscriber ID that was passed to parking.Subscriber, unless
+// the options contradict it.
+func (in *installation) registerTagged(handler, owner string, tag parked.Tag) error {
+	if err := in.installer.CheckParkingID(handler, tag.SubscriberID); err != nil {
+		return err
+	}
+	return in.handlers.register(handler, owner, in.installer.keyOf(tag.SubscriberID))
 }
 
 func (in *installation) newHost(defaultID string) *parked.Host {
@@ -68,4 +86,9 @@ func (in *installation) newHost(defaultID string) *parked.Host {
 		IsRunning:  in.installer.IsRunning,
 		Subscribed: &in.parkingIDs,
 	}
+}
+
+// hasOwnID reports whether tag comes from parking.Subscriber, which is given a subscriber ID.
+func hasOwnID(tag parked.Tag) bool {
+	return tag != parked.Tag{}
 }

@@ -17,7 +17,8 @@ import (
 // ID has none.
 type History interface {
 	// FindPredecessors returns the other subscriber IDs that have claims for the topic, and the
-	// other schemas that have claims for the same subscriber ID.
+	// other schemas that have claims for the same subscriber ID. If part of the search fails, it
+	// returns what it found along with the error.
 	FindPredecessors(ctx context.Context, subscriberID, topic string) (ids, schemas []string, err error)
 }
 
@@ -28,35 +29,19 @@ type History interface {
 // that it had none.
 func (s *subscription) checkPredecessors(ctx context.Context, handler, topic string) {
 	in := s.installation
-
-	in.searchBudget.resetIfIdle()
-	timeout := limits.PredecessorSearch - in.searchBudget.spent
-	if in.installer.History == nil || timeout <= 0 {
+	if in.installer.History == nil {
 		return
 	}
 
-	id := in.expectedID(handler)
-	if id == "" || !in.covers(handler) {
+	id, ok := in.expectedID(handler)
+	if !ok || !in.covers(handler) {
 		return
 	}
 
-	in.searchBudget.lastStartedAt = time.Now()
 	routerHandlers := compat.HandlerNames(s.router)
-
-	// Search in a goroutine that we can abandon, because some drivers ignore the context while
-	// their server is unresponsive.
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-
-		ctx, cancel := context.WithTimeout(ctx, timeout)
-		defer cancel()
-
+	in.searchBudget.spend(ctx, func(ctx context.Context) {
 		in.logPredecessors(ctx, id, topic, routerHandlers)
-	}()
-	wait.ClosesWithin(done, timeout)
-
-	in.searchBudget.spent += time.Since(in.searchBudget.lastStartedAt)
+	})
 }
 
 // logPredecessors searches for claims that a handler may have left behind, and logs where they are.
@@ -91,7 +76,9 @@ func (in *installation) logPredecessors(ctx context.Context, id, topic string, r
 func (in *installation) removeIDsInUse(ids, routerHandlers []string) []string {
 	ids = slices.DeleteFunc(ids, in.installer.IsRunning)
 	for _, handler := range routerHandlers {
-		ids = slices.DeleteFunc(ids, func(id string) bool { return id == in.expectedID(handler) })
+		if usedID, ok := in.expectedID(handler); ok {
+			ids = slices.DeleteFunc(ids, func(id string) bool { return id == usedID })
+		}
 	}
 	return ids
 }
@@ -104,9 +91,31 @@ type searchBudget struct {
 	lastStartedAt time.Time
 }
 
-// resetIfIdle gives a full budget to handlers that start long after the last search.
-func (b *searchBudget) resetIfIdle() {
+// spend runs search for at most the time that is left, or skips it if the budget is used up.
+func (b *searchBudget) spend(ctx context.Context, search func(ctx context.Context)) {
+	// Handlers that start long after the last search get a full budget.
 	if time.Since(b.lastStartedAt) > limits.PredecessorGap {
 		b.spent = 0
 	}
+
+	timeout := limits.PredecessorSearch - b.spent
+	if timeout <= 0 {
+		return
+	}
+	b.lastStartedAt = time.Now()
+
+	// Search in a goroutine that we can abandon, because some drivers ignore the context while
+	// their server is unresponsive.
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+
+		search(ctx)
+	}()
+	wait.ClosesWithin(done, timeout)
+
+	b.spent += time.Since(b.lastStartedAt)
 }

@@ -17,12 +17,7 @@ type publisher struct {
 	message.Publisher
 
 	installer *Installer
-
-	// recoveryOnce is used up by startRecovery or Close, whichever comes first.
-	recoveryOnce sync.Once
-
-	// stopRecovery is nil unless recovery has started.
-	stopRecovery func()
+	recovery  recovery
 }
 
 // Publish implements message.Publisher.
@@ -39,11 +34,7 @@ func (p *publisher) Publish(topic string, messages ...*message.Message) error {
 // Close implements message.Publisher. The router waits for it, which gives background jobs a chance
 // to finish before the process exits.
 func (p *publisher) Close() error {
-	// Wait for a recovery that is just starting, and keep one from starting later.
-	p.recoveryOnce.Do(func() {})
-	if p.stopRecovery != nil {
-		p.stopRecovery()
-	}
+	p.recovery.close()
 
 	errs := []error{p.installer.Produced.Flush()}
 	for _, job := range p.installer.Jobs {
@@ -61,7 +52,24 @@ func (p *publisher) startRecovery(ctx context.Context, subscriberID string, clos
 		return
 	}
 
-	p.recoveryOnce.Do(func() {
-		p.stopRecovery = tracker.Recover(ctx, subscriberID, p.Publisher, p.installer, closing)
+	p.recovery.start(func() context.CancelFunc {
+		return tracker.Recover(ctx, subscriberID, p.Publisher, p.installer, closing)
 	})
+}
+
+// recovery ties the recovery of unpublished messages to a publisher's lifetime. It starts at most
+// once, and never after the publisher has been closed.
+type recovery struct {
+	// once lets start or close set stop, whichever comes first.
+	once sync.Once
+	stop context.CancelFunc
+}
+
+func (r *recovery) start(launch func() context.CancelFunc) {
+	r.once.Do(func() { r.stop = launch() })
+}
+
+func (r *recovery) close() {
+	r.once.Do(func() { r.stop = func() {} })
+	r.stop()
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
-	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // registry keeps two handlers from accidentally using the same subscriber ID, which would make them
@@ -38,10 +37,14 @@ type subscriberKey struct {
 	id    string
 }
 
+func (i *Installer) keyOf(subscriberID string) subscriberKey {
+	return subscriberKey{store: i.Store.Identity(), id: subscriberID}
+}
+
 // IsRunning reports whether any handler in this process has reserved the subscriber ID in the
 // middleware's store.
 func (i *Installer) IsRunning(subscriberID string) bool {
-	key := subscriberKey{store: i.Store.Identity(), id: subscriberID}
+	key := i.keyOf(subscriberID)
 
 	registry.mu.Lock()
 	defer registry.mu.Unlock()
@@ -63,9 +66,14 @@ type registration struct {
 	subscriberKey
 
 	// owner identifies who may use the subscriber ID. It's the handler's name, or a list of names
-	// if several handlers share the ID on purpose. A handler that runs without a router has no
-	// name, so its owner is empty and its ID isn't reserved.
+	// if several handlers share the ID on purpose.
 	owner string
+}
+
+// isAnonymous reports whether the handler runs without a router. It then has no name to tell it
+// from other handlers, so its ID isn't reserved.
+func (r *registration) isAnonymous() bool {
+	return r.owner == ""
 }
 
 // newHandlerSet returns an empty set. Its subscriber IDs are released when holder is garbage
@@ -76,53 +84,41 @@ func newHandlerSet[T any](holder *T) *handlerSet {
 	return s
 }
 
-// register gives a handler its subscriber ID, and fails if another owner has reserved that ID. tag
-// is zero unless the handler uses parking.Subscriber, whose ID takes precedence over the options.
-func (s *handlerSet) register(installer *Installer, handler, owner string, tag parked.Tag) (*registration, error) {
-	id, err := installer.SubscriberIDOf(handler)
-	if tag != (parked.Tag{}) {
-		// The options don't have to provide an ID in this case, as long as they don't contradict
-		// the tag.
-		id = tag.SubscriberID
-		err = installer.CheckParkingID(handler, id)
-	}
-	if err != nil {
-		return nil, err
-	}
-
-	entry := &registration{
-		subscriberKey: subscriberKey{store: installer.Store.Identity(), id: id},
-		owner:         owner,
-	}
+// register gives a handler a subscriber ID, and fails if another owner has reserved that ID.
+func (s *handlerSet) register(handler, owner string, key subscriberKey) error {
+	entry := &registration{subscriberKey: key, owner: owner}
 
 	registry.mu.Lock()
 	defer registry.mu.Unlock()
 
 	if err := checkOwnerLocked(entry); err != nil {
-		return nil, err
+		return err
 	}
 
 	// A handler that has stopped can be added again with a different ID.
-	if previous := s.find(handler); previous != nil {
+	if previous, ok := s.find(handler); ok {
 		s.unreserveLocked(previous)
 	}
 	s.byName.Store(handler, entry)
 	s.reserveLocked(entry)
-	return entry, nil
+	return nil
 }
 
 // ensureID returns a handler's subscriber ID. It registers the handler first if Install hasn't seen
 // it.
 func (s *handlerSet) ensureID(installer *Installer, handler string) (string, error) {
-	if entry := s.find(handler); entry != nil {
+	if entry, ok := s.find(handler); ok {
 		return entry.id, nil
 	}
 
-	entry, err := s.register(installer, handler, handler, parked.Tag{})
+	id, err := installer.SubscriberIDOf(handler)
 	if err != nil {
 		return "", err
 	}
-	return entry.id, nil
+	if err := s.register(handler, handler, installer.keyOf(id)); err != nil {
+		return "", err
+	}
+	return id, nil
 }
 
 // release makes the set's subscriber IDs available to other handlers. The set still remembers them,
@@ -149,11 +145,11 @@ func (s *handlerSet) reacquire() {
 	}
 }
 
-// find returns a handler's registration, or nil if it has none.
-func (s *handlerSet) find(handler string) *registration {
+// find returns a handler's registration.
+func (s *handlerSet) find(handler string) (*registration, bool) {
 	value, _ := s.byName.Load(handler)
-	entry, _ := value.(*registration)
-	return entry
+	entry, ok := value.(*registration)
+	return entry, ok
 }
 
 // ids iterates over the subscriber IDs of the registered handlers.
@@ -173,7 +169,7 @@ func (s *handlerSet) all(yield func(*registration) bool) {
 // checkOwnerLocked returns an error if entry's subscriber ID is reserved for a different owner. The
 // caller must hold registry.mu.
 func checkOwnerLocked(entry *registration) error {
-	if entry.owner == "" {
+	if entry.isAnonymous() {
 		return nil
 	}
 
@@ -190,7 +186,7 @@ func checkOwnerLocked(entry *registration) error {
 
 // reserveLocked reserves entry's subscriber ID for its owner. The caller must hold registry.mu.
 func (s *handlerSet) reserveLocked(entry *registration) {
-	if entry.owner == "" || s.isReleased {
+	if entry.isAnonymous() || s.isReleased {
 		return
 	}
 

@@ -7,13 +7,13 @@ import (
 	"reflect"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -76,8 +76,9 @@ func (d *decorator) wrapSubscriber(sub message.Subscriber) (message.Subscriber, 
 			"so messages could reach the wrong publisher; use a version from docs/versions.md", fault.ErrSetup)
 	}
 
-	d.installation.innermost.beforeSubscribe()
-	d.installation.checkCoverage(d.router, d.initialHandlers)
+	d.installation.innermost.waitAndExtendList()
+	d.installation.completeStartup(d.router, d.initialHandlers)
+	d.installation.updateNoCoverageNotice(d.router, d.initialHandlers)
 
 	s := &subscription{
 		Subscriber:   sub,
@@ -155,8 +156,9 @@ func (m *innermost) applyCopy(number int64, next message.HandlerFunc) message.Ha
 	return m.middleware(next)
 }
 
-// beforeSubscribe prepares the middleware list for the handler that the router is about to start.
-func (m *innermost) beforeSubscribe() {
+// waitAndExtendList waits until the middleware list is safe to change, and prepares it for the
+// handler that the router is about to start.
+func (m *innermost) waitAndExtendList() {
 	m.waitForPreviousHandler()
 
 	// Handlers that start with the router keep the copy that Install's plugin added, because some
@@ -166,9 +168,9 @@ func (m *innermost) beforeSubscribe() {
 	}
 }
 
-// afterSubscribe records that a handler has subscribed with ctx and is about to read the middleware
+// expectListRead records that a handler has subscribed with ctx and is about to read the middleware
 // list.
-func (m *innermost) afterSubscribe(ctx context.Context) {
+func (m *innermost) expectListRead(ctx context.Context) {
 	m.previousStopped = ctx.Done()
 }
 
@@ -183,7 +185,10 @@ func (m *innermost) waitForPreviousHandler() {
 	select {
 	case <-m.listRead:
 	case <-m.previousStopped:
-		wait.ClosesWithin(m.listRead, limits.HandlerStart)
+		select {
+		case <-m.listRead:
+		case <-time.After(limits.HandlerStart):
+		}
 	}
 	m.previousStopped = nil
 }

@@ -14,9 +14,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
-// installationOn returns this Installer's installation on a router that is starting, and creates it
-// if necessary. It also returns the installations of all middlewares on that router so far.
-func (i *Installer) installationOn(router *message.Router) (own *installation, all []*installation) {
+// ensureInstallation returns this Installer's installation on a router that is starting, and
+// creates it if necessary. It also returns the installations of all middlewares on that router so
+// far.
+func (i *Installer) ensureInstallation(router *message.Router) (own *installation, all []*installation) {
 	registry.mu.Lock()
 	defer registry.mu.Unlock()
 
@@ -33,14 +34,14 @@ func (i *Installer) installationOn(router *message.Router) (own *installation, a
 
 	// The entry is normally removed when the first handler starts, but that never happens if
 	// another plugin fails.
-	runtime.AddCleanup(router, func(key weak.Pointer[message.Router]) { finishStartup(key) }, key)
+	runtime.AddCleanup(router, func(key weak.Pointer[message.Router]) { removeStartingRouter(key) }, key)
 
 	return own, append(all, own)
 }
 
-// finishStartup removes a starting router from the registry and returns its installations. Later
-// calls for the same router return nil.
-func finishStartup(router weak.Pointer[message.Router]) []*installation {
+// removeStartingRouter removes a starting router from the registry and returns its installations.
+// Later calls for the same router return nil.
+func removeStartingRouter(router weak.Pointer[message.Router]) []*installation {
 	registry.mu.Lock()
 	defer registry.mu.Unlock()
 
@@ -61,19 +62,29 @@ func startingInstallationsLocked(router weak.Pointer[message.Router]) []*install
 	return installations
 }
 
-// checkCoverage looks for handlers and options that the calls to Install have missed. It's called
-// before each handler starts, by which time every plugin has run, so it also removes the router
-// from registry.starting. initialHandlers are the handlers that were added before router.Run.
-func (in *installation) checkCoverage(router *message.Router, initialHandlers []string) {
+// abortStartup releases the subscriber IDs of all middlewares on a router that won't start.
+func abortStartup(router *message.Router) {
+	for _, in := range removeStartingRouter(weak.Make(router)) {
+		in.handlers.release()
+	}
+}
+
+// completeStartup ends a router's setup once every plugin has run, and logs the handlers and
+// options that the calls to Install have missed. initialHandlers are the handlers that were added
+// before router.Run.
+func (in *installation) completeStartup(router *message.Router, initialHandlers []string) {
 	// Only the first caller gets the installations, so these lines are logged once per router.
-	installations := finishStartup(weak.Make(router))
+	installations := removeStartingRouter(weak.Make(router))
 	if len(installations) > 0 {
 		in.logLeftOutHandlers(initialHandlers, installations)
 		in.logUnknownIsolatedIDs()
 	}
+}
 
+// updateNoCoverageNotice records whether all of the router's current handlers are left out.
+func (in *installation) updateNoCoverageNotice(router *message.Router, initialHandlers []string) {
 	handlers := append(compat.HandlerNames(router), initialHandlers...)
-	in.leftOut.isNothingCovered.Store(!slices.ContainsFunc(handlers, in.covers))
+	in.noCoverage.isDue.Store(!slices.ContainsFunc(handlers, in.covers))
 }
 
 // logLeftOutHandlers lists the handlers that none of the router's middlewares protects.

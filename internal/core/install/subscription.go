@@ -1,7 +1,6 @@
 package install
 
 import (
-	"cmp"
 	"context"
 	"sync"
 
@@ -45,8 +44,7 @@ type subscription struct {
 //nolint:contextcheck // Messages and background jobs have their own contexts.
 func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	in := s.installation
-	in.addSubscription(topic)
-	removeSubscription := sync.OnceFunc(func() { in.removeSubscription(topic) })
+	release := in.retain(topic)
 	in.readers.add(ctx, topic)
 
 	handler, isFound := s.findHandler()
@@ -58,11 +56,11 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 
 	received, err := s.subscribeInner(ctx, topic)
 	if err != nil {
-		removeSubscription()
+		release()
 		return nil, err
 	}
 
-	in.innermost.afterSubscribe(ctx)
+	in.innermost.expectListRead(ctx)
 	if isFound {
 		s.checkPredecessors(ctx, handler, topic)
 	}
@@ -73,7 +71,7 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 	if !isFound || in.covers(handler) {
 		s.guardGoChannel(shutdown.Closing)
 	}
-	context.AfterFunc(ctx, removeSubscription)
+	context.AfterFunc(ctx, release)
 
 	out := make(chan *message.Message)
 	go func() {
@@ -82,7 +80,7 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 		// Router.Close may return before ctx is canceled, but it does wait for out to be closed, so
 		// clean up first.
 		beginShutdown()
-		removeSubscription()
+		release()
 		close(out)
 	}()
 	return out, nil
@@ -118,37 +116,37 @@ func (s *subscription) Delivered(ctx context.Context, subscriberID string) {
 // prepareHandler starts watching for a pause of the handler and checks its subscriber's settings.
 // It returns the context to subscribe with.
 func (s *subscription) prepareHandler(ctx context.Context, handler, topic string) context.Context {
-	id := s.protectedID(handler)
-	ctx = s.obeyPause(ctx, id)
+	installer := s.installation.installer
 
-	h := settings.Handler{Name: handler, SubscriberID: id, Logger: s.installation.installer.Logger}
+	id, isProtected := s.protectedID(handler)
+	if isProtected && installer.MayPause {
+		ctx = s.watchPause(ctx, id)
+	}
+
+	h := settings.Handler{Name: handler, SubscriberID: id, Logger: installer.Logger}
 	return settings.Check(ctx, h, s.Subscriber, topic)
 }
 
-// protectedID returns a handler's subscriber ID, or "" if this middleware doesn't protect the
-// handler.
-func (s *subscription) protectedID(handler string) string {
+// protectedID returns a handler's subscriber ID if this middleware protects the handler.
+func (s *subscription) protectedID(handler string) (id string, ok bool) {
 	if !s.installation.covers(handler) {
-		return ""
+		return "", false
 	}
 
 	// A handler that was added after router.Run isn't registered yet, so an ID that was passed to
 	// parking.Subscriber is only known from the tag.
-	tag := parkingTags(s.router)[handler]
-	return cmp.Or(tag.SubscriberID, s.installation.expectedID(handler))
+	if tag := parkingTags(s.router)[handler]; tag.SubscriberID != "" {
+		return tag.SubscriberID, true
+	}
+	return s.installation.expectedID(handler)
 }
 
-// obeyPause returns a context that makes [pause.Subscribe] stop delivering while the handler is
-// paused. An unprotected handler has no subscriber ID, so it can't be paused.
-func (s *subscription) obeyPause(ctx context.Context, subscriberID string) context.Context {
-	installer := s.installation.installer
-	if !installer.MayPause || subscriberID == "" {
-		return ctx
-	}
-
+// watchPause polls for a pause until the subscription ends. It returns a context that makes
+// [pause.Subscribe] stop delivering while the handler is paused.
+func (s *subscription) watchPause(ctx context.Context, subscriberID string) context.Context {
 	ctx, stop := context.WithCancel(ctx)
 	s.onClose = append(s.onClose, stop)
-	return installer.Pauses.Watch(ctx, subscriberID)
+	return s.installation.installer.Pauses.Watch(ctx, subscriberID)
 }
 
 func (s *subscription) logCannotPause(topic string) {
@@ -163,11 +161,10 @@ func (s *subscription) logCannotPause(topic string) {
 // middleware.
 func (s *subscription) subscribeInner(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	ctx, stopHosting := parked.WithHost(ctx, s.findParkingHost)
-	ctx = context.WithValue(ctx, contract.MistakeKey{}, logs.MistakeOfSubscriber)
+	defer stopHosting()
 
-	received, err := pause.Subscribe(ctx, s.Subscriber, topic)
-	stopHosting()
-	return received, err
+	ctx = context.WithValue(ctx, contract.MistakeKey{}, logs.MistakeOfSubscriber)
+	return pause.Subscribe(ctx, s.Subscriber, topic)
 }
 
 // forward records each message and passes it on to the router, until received is closed.
@@ -184,7 +181,8 @@ func (s *subscription) forward(
 		if in.covers(message.HandlerNameFromCtx(msg.Context())) {
 			inbound.Receive(ctx, s, shutdown, msg)
 		} else {
-			in.leftOut.add(msg, in.installer.Logger)
+			in.noCoverage.logIfDue(in.installer.Logger)
+			in.markLeftOut(msg)
 		}
 		out <- msg
 	}

@@ -35,9 +35,10 @@ var readers struct {
 }
 
 // register lists r until ctx is canceled. It returns a reader that competes with r, or nil if there
-// is none.
+// is none. Both happen under one lock, so that two handlers that start together are reported only
+// once.
 func (r *reader) register(ctx context.Context) (competitor *reader) {
-	if r.source == (compat.Source{}) {
+	if !r.source.SplitsEvents() {
 		return nil
 	}
 
