@@ -35,8 +35,8 @@ func (a *Arrival) IsLost() bool {
 	return isOwnContext
 }
 
-// KeyQueue returns the subscriber's key queue for the message's ordering key. It returns nil unless the
-// message comes from kafkamessage.Parallel or amqpmessage.ParallelByKey. a may be nil.
+// KeyQueue returns the subscriber's key queue for the message's ordering key. It returns nil unless
+// the message comes from kafkamessage.Parallel or amqpmessage.ParallelByKey. a may be nil.
 func (a *Arrival) KeyQueue() contract.OrderedLine {
 	if a == nil {
 		return nil

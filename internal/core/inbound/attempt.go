@@ -27,58 +27,59 @@ type installedAttempt struct {
 
 	hasHandlerStarted atomic.Bool
 
-	cancel       context.CancelFunc
-	stopWatching func() bool
-
-	// cancelClaim and cancelHandler are nil until the respective timeout has started.
+	cancel        context.CancelFunc
 	cancelClaim   context.CancelFunc
 	cancelHandler context.CancelFunc
+	stopWatching  func() bool
 }
 
 func newInstalledAttempt(d *Deadlines, subscriberID string) *installedAttempt {
 	ctx, cancel := context.WithCancel(d.handlerCtx)
 	a := &installedAttempt{
-		deadlines:    d,
-		subscriberID: subscriberID,
-		timeout:      d.arrival.timeout,
-		ctx:          ctx,
-		cancel:       cancel,
+		deadlines:     d,
+		subscriberID:  subscriberID,
+		timeout:       d.arrival.timeout,
+		ctx:           ctx,
+		cancel:        cancel,
+		cancelClaim:   func() {},
+		cancelHandler: func() {},
 	}
 	a.stopWatching = context.AfterFunc(d.Ctx, a.onRecall)
 	return a
 }
 
-func (a *installedAttempt) newClaimCtx() context.Context {
+// startClaim starts the claim's timeout and returns its context.
+func (a *installedAttempt) startClaim() context.Context {
 	a.cancelIfRecalled()
-	if a.timeout <= 0 {
-		return a.ctx
-	}
 
-	ctx, cancel := context.WithTimeout(a.ctx, a.timeout)
+	ctx, cancel := a.withTimeout()
 	a.cancelClaim = cancel
 	return ctx
 }
 
-func (a *installedAttempt) newHandlerCtx() context.Context {
+// startHandler starts the handler's timeout and returns its context. From then on, a recall gives
+// the handler time to finish.
+func (a *installedAttempt) startHandler() context.Context {
 	a.hasHandlerStarted.Store(true)
 	a.cancelIfRecalled()
-	if a.timeout <= 0 {
-		return a.ctx
-	}
 
-	ctx, cancel := context.WithTimeout(a.ctx, a.timeout)
+	ctx, cancel := a.withTimeout()
 	a.cancelHandler = cancel
 	return ctx
 }
 
+// withTimeout limits the attempt's context to the duration of an outer middleware.Timeout, if any.
+func (a *installedAttempt) withTimeout() (context.Context, context.CancelFunc) {
+	if a.timeout <= 0 {
+		return a.ctx, func() {}
+	}
+	return context.WithTimeout(a.ctx, a.timeout)
+}
+
 // end cancels all of the attempt's contexts.
 func (a *installedAttempt) end() {
-	if a.cancelHandler != nil {
-		a.cancelHandler()
-	}
-	if a.cancelClaim != nil {
-		a.cancelClaim()
-	}
+	a.cancelHandler()
+	a.cancelClaim()
 	a.stopWatching()
 	a.cancel()
 }
@@ -158,7 +159,8 @@ func newDirectAttempt(d *Deadlines) *directAttempt {
 	}
 }
 
-func (a *directAttempt) newHandlerCtx() context.Context {
+// startHandler starts the handler's timeout and returns its context.
+func (a *directAttempt) startHandler() context.Context {
 	d := a.deadlines
 	needsOwnContext := a.hasTimeout || a.hasGracePeriod
 	if !needsOwnContext || d.IsRecalled() {

@@ -55,7 +55,8 @@ func (a *Arrival) Deadlines(
 		return d, func() {}
 	}
 
-	handlerCtx := a.extractTimeout(ctx)
+	a.rememberTimeout(ctx)
+	handlerCtx := withoutDeadline(ctx)
 	deliveryCtx, cancel := a.withBrokerCancel(handlerCtx, caller)
 	d.Ctx = deliveryCtx
 	d.handlerCtx = handlerCtx
@@ -78,20 +79,20 @@ func (d *Deadlines) IsRecalled() bool {
 }
 
 // AttemptContext returns the contexts for one attempt. Claim the event with claimCtx, call
-// newHandlerCtx once the claim has succeeded, and call cancel when the attempt ends.
+// startHandler once the claim has succeeded, and call cancel when the attempt ends.
 //
 // The claim and the handler each get the full timeout, so that neither an outage nor waiting for a
 // connection eats into the handler's time.
 func (d *Deadlines) AttemptContext(
 	subscriberID string,
-) (claimCtx context.Context, newHandlerCtx func() context.Context, cancel func()) {
+) (claimCtx context.Context, startHandler func() context.Context, cancel func()) {
 	if !d.arrival.isInstalled() {
 		attempt := newDirectAttempt(d)
-		return d.Ctx, attempt.newHandlerCtx, attempt.end
+		return d.Ctx, attempt.startHandler, attempt.end
 	}
 
 	attempt := newInstalledAttempt(d, subscriberID)
-	return attempt.newClaimCtx(), attempt.newHandlerCtx, attempt.end
+	return attempt.startClaim(), attempt.startHandler, attempt.end
 }
 
 // Within returns a context that has this message's values but is canceled with attemptCtx. It's for
@@ -100,18 +101,25 @@ func (d *Deadlines) Within(attemptCtx context.Context) context.Context {
 	return endingContext{values: d.handlerCtx, Context: attemptCtx}
 }
 
-// extractTimeout removes the deadline that outer middleware has put on ctx, if any, and saves it as
-// the timeout for each attempt.
-func (a *Arrival) extractTimeout(ctx context.Context) context.Context {
+// rememberTimeout saves the deadline that outer middleware has put on ctx, if any, as the timeout
+// for each attempt.
+func (a *Arrival) rememberTimeout(ctx context.Context) {
 	deadline, ok := ctx.Deadline()
 	if !ok {
-		return ctx
+		return
 	}
 
 	// Keep the first value, because an outer Retry may call again when little time is left. Measure
 	// from the arrival, because an outer Throttle may already have used most of the time.
 	if a.timeout == 0 {
 		a.timeout = deadline.Sub(a.At)
+	}
+}
+
+// withoutDeadline detaches ctx from its cancellation if it has a deadline.
+func withoutDeadline(ctx context.Context) context.Context {
+	if _, ok := ctx.Deadline(); !ok {
+		return ctx
 	}
 	return context.WithoutCancel(ctx)
 }

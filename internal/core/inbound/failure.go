@@ -34,8 +34,17 @@ func (a *Arrival) FinalError(eventID func() string) error {
 // message's metadata and publishes it with its context. isInHandler reports whether that context
 // comes from another protected handler, in which case it's left alone.
 func (a *Arrival) PrepareDeadLetter(msg *message.Message, isInHandler bool) {
-	// PoisonQueue can't write to nil metadata, and the dead letter should keep its record's
-	// position.
+	a.prepareMetadata(msg)
+
+	isOnRouter := message.HandlerNameFromCtx(msg.Context()) != ""
+	if isOnRouter && !isInHandler {
+		a.detachContext(msg)
+	}
+}
+
+// prepareMetadata adds the Kafka record's position to msg, and replaces nil metadata, which
+// PoisonQueue can't write to.
+func (a *Arrival) prepareMetadata(msg *message.Message) {
 	position := positionOf(a.Ctx)
 	if msg.Metadata == nil || position != nil {
 		metadata := message.Metadata{}
@@ -43,12 +52,11 @@ func (a *Arrival) PrepareDeadLetter(msg *message.Message, isInHandler bool) {
 		maps.Copy(metadata, position)
 		msg.Metadata = metadata
 	}
+}
 
+// detachContext keeps msg's context from being canceled before its dead letter is published.
+func (a *Arrival) detachContext(msg *message.Message) {
 	ctx := msg.Context()
-	isOnRouter := message.HandlerNameFromCtx(ctx) != ""
-	if !isOnRouter || isInHandler {
-		return
-	}
 
 	// Middleware such as Timeout cancels its context on the way out, before PoisonQueue publishes.
 	// With Install, any cancelable context must have come from such middleware.

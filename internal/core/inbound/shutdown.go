@@ -43,7 +43,7 @@ func NewShutdown(ctx context.Context) (Shutdown, context.CancelFunc) {
 // on that without Install, if the handler's publisher is nil, or if the shutdown has begun and the
 // publisher may already be closed.
 func (a *Arrival) MayExit(ctx context.Context) bool {
-	if a.Closing == nil {
+	if !a.isInstalled() {
 		isOnRouter := message.HandlerNameFromCtx(ctx) != ""
 		return isOnRouter
 	}

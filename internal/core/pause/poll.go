@@ -12,13 +12,13 @@ import (
 
 // poll keeps the switch and this instance's heartbeat up to date until ctx is canceled.
 func (s *Switch) poll(ctx context.Context) {
-	var heartbeat event.Key
+	var beat heartbeat
 	wasBlocked := false
 
 	for ctx.Err() == nil {
 		err := s.refreshState(ctx)
 		if err == nil {
-			heartbeat = s.renewHeartbeat(ctx, heartbeat)
+			beat = s.renewHeartbeat(ctx, beat)
 		}
 
 		// Only log an error that keeps the handler waiting. If the handler is active, its events
@@ -56,26 +56,35 @@ func (s *Switch) refreshState(ctx context.Context) error {
 	return nil
 }
 
+// heartbeat is the row that one poll leaves for the next to delete.
+type heartbeat struct {
+	key event.Key
+
+	// mayExist is true once we've tried to save the row, since a write can succeed despite an
+	// error.
+	mayExist bool
+}
+
 // renewHeartbeat writes a new heartbeat if the handler is paused but still running events, and
-// deletes the previous one. It returns the new heartbeat's key, or the zero key if none was needed.
+// deletes the previous one.
 //
 // An operator must not undo a handler's work until it has really stopped, and needs the heartbeats
-// because its open transactions aren't visible. An instance that crashes leaves its heartbeat
-// behind, which is harmless since only recent ones count.
-func (s *Switch) renewHeartbeat(ctx context.Context, previous event.Key) event.Key {
-	var next event.Key
+// because its open transactions aren't visible. A crash, a shutdown or a failed statement can leave
+// a heartbeat behind, which is harmless since only recent ones count.
+func (s *Switch) renewHeartbeat(ctx context.Context, previous heartbeat) heartbeat {
+	var next heartbeat
 	err := callStore(ctx, func(ctx context.Context) error {
 		if s.IsPaused() && s.running.Load() > 0 {
-			next = newHeartbeatKey(s.subscriberID)
-			if err := s.store.Save(ctx, next); err != nil {
+			next = heartbeat{key: newHeartbeatKey(s.subscriberID), mayExist: true}
+			if err := s.store.Save(ctx, next.key); err != nil {
 				return err
 			}
 		}
 
-		if previous == (event.Key{}) {
+		if !previous.mayExist {
 			return nil
 		}
-		return s.store.Delete(ctx, previous)
+		return s.store.Delete(ctx, previous.key)
 	})
 
 	// A failure is normal on SQLite, where the running event holds the only write lock. The CLI

@@ -21,70 +21,83 @@ type resubscriber struct {
 	pause *Switch
 	sub   message.Subscriber
 	topic string
+}
 
-	// received is the channel of the latest subscription, or nil before the first.
-	received <-chan *message.Message
-
-	// subscribedPhase is the active phase that the latest subscription belongs to.
-	subscribedPhase *phase
-
-	// hasReceived reports whether the latest subscription has received any messages.
+// subscription is one of a [resubscriber]'s subscriptions to the broker. It lasts for one active
+// phase.
+type subscription struct {
+	phase       *phase
+	received    <-chan *message.Message
 	hasReceived atomic.Bool
 }
 
 // start returns the channel that carries the messages of all subscriptions. If the handler is
 // active, start subscribes right away and returns any error.
 func (r *resubscriber) start(ctx context.Context) (<-chan *message.Message, error) {
-	if current := r.pause.phase.Load(); current.state == stateActive {
-		if err := r.subscribe(ctx, current); err != nil {
-			return nil, err
-		}
+	out := make(chan *message.Message)
+
+	current := r.pause.phase.Load()
+	if current.state != stateActive {
+		go func() {
+			defer close(out)
+
+			first, ok := r.subscribeWhenActive(ctx)
+			if ok {
+				r.forward(ctx, first, out)
+			}
+		}()
+		return out, nil
 	}
 
-	out := make(chan *message.Message)
-	go r.forward(ctx, out)
+	first, err := r.subscribe(ctx, current)
+	if err != nil {
+		return nil, err
+	}
+
+	go func() {
+		defer close(out)
+		r.forward(ctx, first, out)
+	}()
 	return out, nil
 }
 
-// forward passes on the messages of one subscription after another, until ctx is canceled or a
-// subscription ends for a reason other than a pause.
-func (r *resubscriber) forward(ctx context.Context, out chan<- *message.Message) {
-	defer close(out)
-
-	isSubscribed := r.received != nil
-	if !isSubscribed {
-		isSubscribed = r.subscribeWhenActive(ctx)
-	}
-
-	for isSubscribed {
+// forward passes on the messages of current and the subscriptions that follow it, until ctx is
+// canceled or a subscription ends for a reason other than a pause.
+func (r *resubscriber) forward(ctx context.Context, current *subscription, out chan<- *message.Message) {
+	for {
 		// Keep forwarding after a pause has begun. The middleware has to ack or nack the last
 		// messages, or some subscribers never close their channel.
-		for msg := range r.received {
-			r.hasReceived.Store(true)
+		for msg := range current.received {
+			current.hasReceived.Store(true)
 			out <- msg
 		}
 
-		wasPaused := r.pause.phase.Load() != r.subscribedPhase
+		wasPaused := r.pause.phase.Load() != current.phase
 		if !wasPaused {
 			return
 		}
-		isSubscribed = r.subscribeWhenActive(ctx)
+
+		next, ok := r.subscribeWhenActive(ctx)
+		if !ok {
+			return
+		}
+		current = next
 	}
 }
 
 // subscribeWhenActive waits until the handler is active and then subscribes, retrying until the
 // broker accepts. It returns false if ctx is canceled first.
-func (r *resubscriber) subscribeWhenActive(ctx context.Context) bool {
+func (r *resubscriber) subscribeWhenActive(ctx context.Context) (*subscription, bool) {
 	hasLogged := false
 	for {
-		active := r.pause.awaitActive(ctx)
-		if active == nil || ctx.Err() != nil {
-			return false
+		active, ok := r.pause.awaitActive(ctx)
+		if !ok || ctx.Err() != nil {
+			return nil, false
 		}
 
-		err := r.subscribe(ctx, active)
+		s, err := r.subscribe(ctx, active)
 		if err == nil {
-			return true
+			return s, true
 		}
 
 		if !hasLogged && ctx.Err() == nil {
@@ -97,26 +110,23 @@ func (r *resubscriber) subscribeWhenActive(ctx context.Context) bool {
 }
 
 // subscribe starts a subscription that lasts until the given phase ends.
-func (r *resubscriber) subscribe(ctx context.Context, active *phase) error {
+func (r *resubscriber) subscribe(ctx context.Context, active *phase) (*subscription, error) {
 	ctx, unsubscribe := context.WithCancel(ctx)
 	received, err := r.sub.Subscribe(ctx, r.topic)
 	if err != nil {
 		unsubscribe()
-		return err
+		return nil, err
 	}
 
-	r.received = received
-	r.subscribedPhase = active
-	r.hasReceived.Store(false)
-
+	s := &subscription{phase: active, received: received}
 	context.AfterFunc(active.ctx, func() { //nolint:contextcheck // The subscription ends with either context.
 		// Let idle standby instances unsubscribe first. Otherwise, each standby that notices the
 		// pause later would be handed our events, and each handover would count toward their
 		// delivery limit.
-		if r.hasReceived.Load() && compat.CountsDeliveries(r.sub) {
+		if s.hasReceived.Load() && compat.CountsDeliveries(r.sub) {
 			wait.Sleep(ctx, limits.PauseInterval)
 		}
 		unsubscribe()
 	})
-	return nil
+	return s, nil
 }

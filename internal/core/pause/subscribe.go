@@ -33,7 +33,7 @@ func Subscribe(ctx context.Context, sub message.Subscriber, topic string) (<-cha
 
 	received, err := sub.Subscribe(ctx, topic)
 	if err != nil {
-		return received, err
+		return nil, err
 	}
 
 	wasEnforced := s.isEnforced.Swap(true)
@@ -58,8 +58,8 @@ func (s *Switch) forwardWhileActive(
 	var resumedAt time.Time
 	for msg := range received {
 		if s.IsPaused() {
-			resumed := s.awaitActive(ctx)
-			if resumed == nil {
+			_, isResumed := s.awaitActive(ctx)
+			if !isResumed {
 				msg.Nack()
 				continue
 			}

@@ -79,16 +79,17 @@ func (s *Switch) AwaitResume(ctx context.Context) bool {
 	s.running.Add(-1)
 	defer s.running.Add(1)
 
-	return s.awaitActive(ctx) != nil
+	_, ok := s.awaitActive(ctx)
+	return ok
 }
 
-// awaitActive waits until the handler is active, and returns that phase. It returns nil if ctx or
+// awaitActive waits until the handler is active, and returns that phase. It returns false if ctx or
 // the subscription ends first.
-func (s *Switch) awaitActive(ctx context.Context) *phase {
+func (s *Switch) awaitActive(ctx context.Context) (*phase, bool) {
 	for {
 		current := s.phase.Load()
 		if current.state == stateActive {
-			return current
+			return current, true
 		}
 
 		select {
@@ -98,7 +99,7 @@ func (s *Switch) awaitActive(ctx context.Context) *phase {
 
 		// If no new phase has begun, we were woken because ctx or the subscription ended.
 		if s.phase.Load() == current {
-			return nil
+			return nil, false
 		}
 	}
 }

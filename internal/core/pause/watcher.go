@@ -68,24 +68,27 @@ func (w *Watcher) Listen(_ context.Context, result event.Result) {
 		return
 	}
 
-	lastCheck := handler.checkedAt.Load()
-	if lastCheck != nil && time.Since(*lastCheck) < limits.PauseGrace {
-		return
+	isReserved := handler.reserveCheck()
+	if isReserved {
+		go w.logIfPaused(result.SubscriberID, handler) //nolint:contextcheck,gosec // The query outlasts the message.
+	}
+}
+
+// reserveCheck reports whether the caller may check for an ignored pause. It allows one check per
+// [limits.PauseGrace].
+func (h *handlerState) reserveCheck() bool {
+	lastCheck := h.checkedAt.Load()
+	isFirstEvent := lastCheck == nil
+	if !isFirstEvent && time.Since(*lastCheck) < limits.PauseGrace {
+		return false
 	}
 
 	now := time.Now()
-	swapped := handler.checkedAt.CompareAndSwap(lastCheck, &now)
-	if !swapped {
-		// A concurrent event got here first.
-		return
-	}
-	if lastCheck == nil {
-		// The first event only starts the clock, so that short-lived processes and tests never send
-		// the query.
-		return
-	}
+	swapped := h.checkedAt.CompareAndSwap(lastCheck, &now)
 
-	go w.logIfPaused(result.SubscriberID, handler) //nolint:contextcheck,gosec // The query outlasts the message.
+	// The first event only starts the clock, so that short-lived processes and tests never send the
+	// query.
+	return swapped && !isFirstEvent
 }
 
 func (w *Watcher) stateOf(subscriberID string) *handlerState {

@@ -36,10 +36,22 @@ type Log struct {
 	// started holds the subscriptions whose first event has been logged.
 	started map[subscription]bool
 
-	// retries holds the parked events that are being retried. The value is true for a suspect that
-	// hasn't been logged yet.
-	retries map[event.Key]bool
+	// retries holds the parked events that are being retried.
+	retries map[event.Key]retryState
 }
+
+// retryState says whether an event is a parked event's retry, and whether it has to be logged.
+type retryState uint8
+
+const (
+	notRetry retryState = iota
+
+	// quietRetry isn't a suspect, or has already been logged.
+	quietRetry
+
+	// suspectRetry follows a retry that never finished.
+	suspectRetry
+)
 
 type subscription struct {
 	subscriberID string
@@ -53,7 +65,7 @@ func New(logger watermill.LoggerAdapter, logsEveryEvent bool) *Log {
 		logger:         logger,
 		logsEveryEvent: logsEveryEvent,
 		started:        make(map[subscription]bool),
-		retries:        make(map[event.Key]bool),
+		retries:        make(map[event.Key]retryState),
 	}
 }
 
@@ -65,10 +77,15 @@ func (l *Log) Arrived(ctx context.Context, info event.Info) {
 		return
 	}
 
+	state := quietRetry
+	if hooks.Retry().Abandoned > 0 {
+		state = suspectRetry
+	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	l.retries[info.Key] = hooks.Retry().Abandoned > 0
+	l.retries[info.Key] = state
 }
 
 // Starting logs an event if it's a suspect, and must be called before the handler runs. For a
@@ -80,17 +97,17 @@ func (l *Log) Starting(info event.Info, eventIDs ...string) {
 	defer l.mu.Unlock()
 
 	sub := subscription{subscriberID: info.SubscriberID, topic: info.Topic}
-	isSuspect, isRetry := l.retries[info.Key]
+	state := l.retries[info.Key]
 
 	switch {
 	case l.logsEveryEvent:
 		l.logger.Info(Prefix+"an event", info.BatchFields(eventIDs))
 
-	case isSuspect:
-		l.retries[info.Key] = false
+	case state == suspectRetry:
+		l.retries[info.Key] = quietRetry
 		l.logger.Info(Prefix+"a parked event whose last retry never ended", info.BatchFields(eventIDs))
 
-	case !isRetry && !l.started[sub]:
+	case state == notRetry && !l.started[sub]:
 		l.started[sub] = true
 		l.logger.Info(Prefix+"its first event", info.BatchFields(eventIDs))
 	}

@@ -18,33 +18,41 @@ func (l *Listener) checkEventID(info event.Info, msg *message.Message, plainID s
 		return
 	}
 
-	label, line := l.eventIDWarning(msg, plainID)
-	if line == "" {
+	warning, ok := l.eventIDWarning(msg, plainID)
+	if !ok {
 		return
 	}
 
 	wasLogged := subscriber.hasLoggedID.Swap(true)
 	if !wasLogged {
-		l.Logger.Error(logs.Mistake(label, line), nil, info.Fields())
+		l.Logger.Error(logs.Mistake(warning.label, warning.line), nil, info.Fields())
 	}
 }
 
-// eventIDWarning returns the warning for msg's event ID, or an empty line if the ID looks right.
-func (l *Listener) eventIDWarning(msg *message.Message, plainID string) (label logs.Label, line string) {
+// idWarning describes an ID that the key function has overlooked.
+type idWarning struct {
+	label logs.Label
+	line  string
+}
+
+// eventIDWarning returns the warning for msg's event ID, if it needs one.
+func (l *Listener) eventIDWarning(msg *message.Message, plainID string) (idWarning, bool) {
 	if l.HasOwnKey {
 		if !l.Events.BOMChangesID(msg, plainID) {
-			return "", ""
+			return idWarning{}, false
 		}
-		return logs.ByteOrderMark, "idempotency: a byte order mark changes the ID of a CloudEvent, " +
+
+		const line = "idempotency: a byte order mark changes the ID of a CloudEvent, " +
 			"so repeats may be processed twice; remove the mark in the producer, or set WithKey(CloudEventKey)"
+		return idWarning{label: logs.ByteOrderMark, line: line}, true
 	}
 
 	overlooked, suggestedKey := event.SuggestKey(msg)
 	if overlooked == "" {
-		return "", ""
+		return idWarning{}, false
 	}
 
 	const format = "idempotency: using the UUID although the message has %s, so repeats may be processed twice; " +
 		"set WithKey(%s), or WithKey(UUIDKey) if repeats keep their UUID"
-	return logs.UnusedID(overlooked), fmt.Sprintf(format, overlooked, suggestedKey)
+	return idWarning{label: logs.UnusedID(overlooked), line: fmt.Sprintf(format, overlooked, suggestedKey)}, true
 }

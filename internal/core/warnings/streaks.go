@@ -2,6 +2,8 @@ package warnings
 
 import (
 	"errors"
+	"sync"
+	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill"
 
@@ -13,26 +15,15 @@ import (
 // checkFailureStreak warns when many different events fail in a row, which is what an outage looks
 // like if the handler doesn't wrap its errors in Unavailable. It logs once per streak.
 func (l *Listener) checkFailureStreak(handler *handlerState, result event.Result) {
-	if result.Outcome == event.Processed && handler.failures.Load() > 0 {
-		handler.failedIDs.Clear()
-		handler.failures.Store(0)
+	if result.Outcome == event.Processed {
+		handler.failures.reset()
 	}
-	if result.Outcome != event.Failed {
+	if result.Outcome != event.Failed || errors.Is(result.Err, fault.ErrPermanent) {
 		return
 	}
 
-	wasLogged := handler.failures.Load() >= limits.ManyFailures
-	if wasLogged || errors.Is(result.Err, fault.ErrPermanent) {
-		return
-	}
-
-	_, isRedelivery := handler.failedIDs.LoadOrStore(result.EventID, nil)
-	if isRedelivery {
-		return
-	}
-
-	failures := handler.failures.Add(1)
-	if failures == limits.ManyFailures {
+	reachedLimit := handler.failures.add(result.EventID)
+	if reachedLimit {
 		const line = "idempotency: many events fail in a row; " +
 			"return idempotency.Unavailable(err) if another service is down, " +
 			"or idempotency.Permanent(err) if no retry can help"
@@ -62,5 +53,33 @@ func (l *Listener) checkDuplicateStreak(result event.Result) {
 		const line = "idempotency: skipping many duplicates in a row, which is normal in a replay; " +
 			"if you are rebuilding emptied tables, delete the subscriber's claims with Purge and start over"
 		l.Logger.Info(line, watermill.LogFields{"subscriber": result.SubscriberID, "duplicates": limits.ManyDuplicates})
+	}
+}
+
+// failureStreak is the set of events that have failed since a handler's last success. Using a set
+// keeps redeliveries from being counted again.
+type failureStreak struct {
+	eventIDs sync.Map
+	size     atomic.Int32
+}
+
+// add records a failed event, and reports whether it's the one that brings the streak to
+// [limits.ManyFailures]. The set stops growing there.
+func (s *failureStreak) add(eventID string) (reachedLimit bool) {
+	if s.size.Load() >= limits.ManyFailures {
+		return false
+	}
+
+	_, isRedelivery := s.eventIDs.LoadOrStore(eventID, nil)
+	if isRedelivery {
+		return false
+	}
+	return s.size.Add(1) == limits.ManyFailures
+}
+
+func (s *failureStreak) reset() {
+	if s.size.Load() > 0 {
+		s.eventIDs.Clear()
+		s.size.Store(0)
 	}
 }

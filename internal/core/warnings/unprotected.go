@@ -119,7 +119,7 @@ func (l *Listener) TxMissed(c *handlerctx.Context, miss handlerctx.Miss) {
 
 // recordMiss records a miss, and reports whether it should be logged. Each kind of miss is logged
 // once per handler.
-func (w *writeState) recordMiss(miss handlerctx.Miss) bool {
+func (w *writeState) recordMiss(miss handlerctx.Miss) (shouldLog bool) {
 	w.isAccountedFor.Store(true)
 
 	// Beginning a transaction without the handler's context causes both kinds of miss, and one

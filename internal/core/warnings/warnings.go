@@ -63,12 +63,8 @@ type handlerState struct {
 	// is slow.
 	retryCheck sync.Once
 
-	// failedIDs is the set of events that have failed with a plain error since the last success,
-	// and failures is its size. Using a set keeps redeliveries from being counted again.
-	failedIDs sync.Map
-	failures  atomic.Int32
-
-	writes writeState
+	failures failureStreak
+	writes   writeState
 }
 
 // Identified checks for the mistakes that are visible before the event is claimed. plainID is the
