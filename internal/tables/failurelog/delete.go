@@ -25,8 +25,11 @@ func (t *Table) ForgetFailure(ctx context.Context, key idempotency.Key) (existed
 	const action = "forget why an event failed"
 
 	hasTable, err := t.Exists(ctx)
-	if err != nil || !hasTable {
+	if err != nil {
 		return false, tables.WrapError(action, err)
+	}
+	if !hasTable {
+		return false, nil
 	}
 
 	var deleted int64
@@ -41,7 +44,7 @@ func (t *Table) ForgetFailure(ctx context.Context, key idempotency.Key) (existed
 }
 
 // ForgetIn deletes an event's failure as part of the transaction on conn. The caller must have
-// checked [Table.Exists].
+// checked [Table.Exists] before taking conn, because that check may need a connection of its own.
 func (t *Table) ForgetIn(ctx context.Context, conn tables.Conn, key idempotency.Key) error {
 	_, err := conn.ExecContext(ctx, t.forgetFailure, key.SubscriberID, key.EventID)
 	return err
@@ -52,8 +55,11 @@ func (t *Table) Purge(ctx context.Context, subscriberID string, olderThan time.D
 	const action = "purge errors"
 
 	exists, err := t.Exists(ctx)
-	if err != nil || !exists {
+	if err != nil {
 		return tables.WrapError(action, err)
+	}
+	if !exists {
+		return nil
 	}
 
 	err = t.tables.Write(ctx, func(conn tables.Conn) error {
@@ -118,5 +124,8 @@ func (t *Table) readFailureRows(ctx context.Context, query string, args ...any) 
 
 	fillSchema := tables.In(t.tables.Schema)
 	err := t.tables.Read(ctx, fillSchema(query), args, tables.EachRow(scan))
-	return found, err
+	if err != nil {
+		return nil, err
+	}
+	return found, nil
 }

@@ -41,10 +41,13 @@ var _ idempotency.FailureLog = (*Table)(nil)
 func New(t *tables.Tables, version int) (*Table, error) {
 	forDialect := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)
 	statements, err := tables.Build(t, nil, forDialect)
+	if err != nil {
+		return nil, err
+	}
 
 	log := &Table{Statements: statements, tables: t}
 	log.knownToExist.Store(version >= migrations.FailuresVersion)
-	return log, err
+	return log, nil
 }
 
 // SaveFailure implements [idempotency.FailureLog].
@@ -52,8 +55,11 @@ func (t *Table) SaveFailure(ctx context.Context, e idempotency.FailedEvent) erro
 	const action = "save why an event failed"
 
 	exists, err := t.Exists(ctx)
-	if err != nil || !exists {
+	if err != nil {
 		return tables.WrapError(action, err)
+	}
+	if !exists {
+		return nil
 	}
 
 	err = t.tables.Write(ctx, func(conn tables.Conn) error {
@@ -69,6 +75,9 @@ func (t *Table) SaveFailure(ctx context.Context, e idempotency.FailedEvent) erro
 
 // Failed implements [idempotency.FailureLog]. The event ID may be given without its shard key. If a
 // shard is down, Failed returns the other shards' failures along with the error.
+//
+// Failed also deletes the settled failures that match eventID, since they may contain personal
+// data.
 func (t *Table) Failed(ctx context.Context, eventID string, limit int) ([]idempotency.FailedEvent, error) {
 	if t.tables.Sharding == nil {
 		return t.listAndCleanUp(ctx, eventID, limit)

@@ -1,6 +1,10 @@
 package failurelog
 
-import "github.com/watermill-idempotency/idempotency/internal/tables"
+import (
+	"strconv"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
 
 // Statements holds the SQL that differs between databases. The cost tests (package costtest) must
 // run every statement listed here.
@@ -88,21 +92,24 @@ const (
 	// selectFailures has the columns of a [failureRow].
 	selectFailures = `select f.subscriber_id, f.event_id, ` + isFailureSettled + ` from `
 
-	// excessFailures finds the failures to evict from a log with more than [MaxEntries] entries. It skips
-	// the newest MaxEntries-1, which leaves room for the [Overflow] entry.
-	excessFailures = selectFailures + `(
-		select subscriber_id, event_id, outcome from {schema}idempotency_failure
-		where subscriber_id = $1 and event_id <> $2 order by failed_at desc limit 1000 offset 999
-	) f where (select count(*) from {schema}idempotency_failure where subscriber_id = $1) > 1000`
-
 	// settledFailures finds the settled failures of one event ID, or all of them if the ID is
 	// empty.
 	settledFailures = selectFailures + `{schema}idempotency_failure f where $1 in ('', f.event_id) and ` +
 		isFailureSettled + ` order by 1, 2`
 )
 
+// skipRetained skips the newest failures that fit into a full log, leaving room for the [Overflow]
+// entry.
+var skipRetained = "limit " + strconv.Itoa(MaxEntries) + " offset " + strconv.Itoa(MaxEntries-1)
+
+// excessFailures finds the failures to evict from a log with more than [MaxEntries] entries.
+var excessFailures = selectFailures + `(
+		select subscriber_id, event_id, outcome from {schema}idempotency_failure
+		where subscriber_id = $1 and event_id <> $2 order by failed_at desc ` + skipRetained + `
+	) f where (select count(*) from {schema}idempotency_failure where subscriber_id = $1) > ` + strconv.Itoa(MaxEntries)
+
 // shardedExcessFailures replaces [excessFailures] on sharded tables. It's simple enough for
 // Vitess's vtgate to merge the results from all shards.
-const shardedExcessFailures = `select f.subscriber_id, f.event_id, f.outcome <> 'conflict' and c.event_id is not null from {schema}idempotency_failure f
+var shardedExcessFailures = `select f.subscriber_id, f.event_id, f.outcome <> 'conflict' and c.event_id is not null from {schema}idempotency_failure f
 		left join {schema}idempotency_claim c on c.shard_key = f.shard_key and c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
-		where f.subscriber_id = $1 and f.event_id <> $2 order by f.failed_at desc limit 1000 offset 999`
+		where f.subscriber_id = $1 and f.event_id <> $2 order by f.failed_at desc ` + skipRetained

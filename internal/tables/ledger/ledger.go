@@ -57,10 +57,14 @@ type Statements struct {
 func New(t *tables.Tables) (*Table, error) {
 	forDialect := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)
 	statements, err := tables.Build(t, nil, forDialect)
-	return &Table{Statements: statements, tables: t}, err
+	if err != nil {
+		return nil, err
+	}
+	return &Table{Statements: statements, tables: t}, nil
 }
 
-// BeginCall implements [idempotency.CallLedger].
+// BeginCall implements [idempotency.CallLedger]. It returns a nil record if the caller may make the
+// call.
 func (t *Table) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
 	record, err := t.tryBegin(ctx, c)
 	if err != nil {
@@ -81,8 +85,6 @@ func (t *Table) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idemp
 func (t *Table) tryBegin(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
 	var record *idempotency.CallRecord
 	err := t.tables.Write(ctx, func(conn tables.Conn) error {
-		record = nil
-
 		isSaved, err := t.saveIntent(ctx, conn, c)
 		if err != nil || isSaved {
 			return err
@@ -113,17 +115,32 @@ func (t *Table) saveIntent(ctx context.Context, conn tables.Conn, c idempotency.
 
 // EndCall implements [idempotency.CallLedger].
 func (t *Table) EndCall(ctx context.Context, c idempotency.CallIntent, response []byte) ([]byte, error) {
+	const action = "end a call"
+
+	if response == nil {
+		return nil, tables.WrapError(action, t.deleteUnexecuted(ctx, c))
+	}
+
+	stored, err := t.saveResponse(ctx, c, response)
+	return stored, tables.WrapError(action, err)
+}
+
+// deleteUnexecuted deletes a call that didn't take effect, unless another attempt might have.
+func (t *Table) deleteUnexecuted(ctx context.Context, c idempotency.CallIntent) error {
+	return t.tables.Write(ctx, func(conn tables.Conn) error {
+		_, err := conn.ExecContext(ctx, t.callNotExecuted, c.Name, c.Key, c.Holder)
+		return err
+	})
+}
+
+// saveResponse saves a response unless the call already has one, and returns the stored response.
+func (t *Table) saveResponse(ctx context.Context, c idempotency.CallIntent, response []byte) ([]byte, error) {
 	var stored []byte
 	err := t.tables.Write(ctx, func(conn tables.Conn) error {
-		if response == nil {
-			_, err := conn.ExecContext(ctx, t.callNotExecuted, c.Name, c.Key, c.Holder)
-			return err
-		}
-
 		args := []any{c.Name, c.Key, string(c.Request), c.Holder, string(response)}
 		return conn.Scan(ctx, t.answerCall, args, &stored)
 	})
-	return stored, tables.WrapError("end a call", err)
+	return stored, err
 }
 
 // callColumns returns the destinations for scanning a call into c.

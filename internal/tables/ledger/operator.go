@@ -29,7 +29,7 @@ func (t *Table) OpenCalls(
 	return calls, tables.WrapError("list open calls", err)
 }
 
-// LookupCall implements [idempotency.Operator].
+// LookupCall implements [idempotency.Operator]. It returns nil if there is no such call.
 func (t *Table) LookupCall(ctx context.Context, id idempotency.CallID) (*idempotency.CallRecord, error) {
 	const action = "look up a call"
 

@@ -2,22 +2,25 @@ package ledger
 
 import "github.com/watermill-idempotency/idempotency/internal/tables"
 
+// sqliteNow is the current time in the format of the table's columns.
+const sqliteNow = "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')"
+
 func sqliteStatements(tables.Filler) Statements {
 	return Statements{
 		beginCall: []string{`insert into main.idempotency_call as c (name, key, request, holder, held_until)
-			values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', $5 || ' seconds'))
+			values ($1, $2, $3, $4, ` + sqliteNowPlus("$5") + `)
 			on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
-			where c.answer is null and c.request = excluded.request and c.begun_at > strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$6 || ' seconds')
-				and (c.held_until <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now') or c.holder = excluded.holder)`},
+			where c.answer is null and c.request = excluded.request and c.begun_at > ` + sqliteNowPlus("-$6") + `
+				and (c.held_until <= ` + sqliteNow + ` or c.holder = excluded.holder)`},
 
 		answerCall: `insert into main.idempotency_call as c (name, key, request, holder, held_until, answer)
-			values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now'), $5)
+			values ($1, $2, $3, $4, ` + sqliteNow + `, $5)
 			on conflict (name, key) do update set answer = coalesce(c.answer, excluded.answer) returning answer`,
 
 		callNotExecuted: `delete from main.idempotency_call ` +
 			`where name = $1 and key = $2 and holder = $3 and attempts = 1 and answer is null`,
 
-		readCall: `select name, key, request, answer, begun_at, attempts, answer is null and held_until > strftime('%Y-%m-%dT%H:%M:%fZ', 'now')
+		readCall: `select name, key, request, answer, begun_at, attempts, answer is null and held_until > ` + sqliteNow + `
 			from main.idempotency_call where name = $1 and key = $2`,
 
 		exampleAnswer: `select answer from (
@@ -26,13 +29,18 @@ func sqliteStatements(tables.Filler) Statements {
 				select * from (select answer, begun_at from main.idempotency_call where name = $1 and key > $2 and answer is not null order by key limit 100)
 			) order by begun_at desc limit 1`,
 
-		openCalls: `select name, key, request, answer, begun_at, attempts, answer is null and held_until > strftime('%Y-%m-%dT%H:%M:%fZ', 'now')
+		openCalls: `select name, key, request, answer, begun_at, attempts, answer is null and held_until > ` + sqliteNow + `
 			from main.idempotency_call
-			where answer is null and $1 in ('', name) and begun_at <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by begun_at limit $3`,
+			where answer is null and $1 in ('', name) and begun_at <= ` + sqliteNowPlus("-$2") + ` order by begun_at limit $3`,
 
 		answerCallByHand: `update main.idempotency_call set answer = $1 where name = $2 and key = $3`,
 
 		forgetCall: `delete from main.idempotency_call
-			where name = $1 and key = $2 and answer is null and held_until <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now')`,
+			where name = $1 and key = $2 and answer is null and held_until <= ` + sqliteNow,
 	}
+}
+
+// sqliteNowPlus is like [sqliteNow], but adds a number of seconds, given as an SQL expression.
+func sqliteNowPlus(seconds string) string {
+	return "strftime('%Y-%m-%dT%H:%M:%fZ', 'now', " + seconds + " || ' seconds')"
 }
