@@ -50,9 +50,12 @@ type Table struct {
 
 // New returns the audit log in the given tables.
 func New(t *tables.Tables) (*Table, error) {
-	marks := tables.Choose(t.Dialect, postgreSQLMarks, mySQLMarks, sqliteMarks)
-	statements, err := tables.Build(t, marks, buildStatements)
-	return &Table{Statements: statements, tables: t}, err
+	placeholders := tables.Choose(t.Dialect, postgreSQLPlaceholders, mySQLPlaceholders, sqlitePlaceholders)
+	statements, err := tables.Build(t, placeholders, buildStatements)
+	if err != nil {
+		return nil, err
+	}
+	return &Table{Statements: statements, tables: t}, nil
 }
 
 // On returns the audit log on a single shard, as provided by [tables.Tables.EachShard].

@@ -9,7 +9,8 @@ type Author struct {
 	User   string
 	Action string
 
-	// OnSaveError is called when a change has committed but couldn't be added to the audit log.
+	// OnSaveError is called when a change has committed but couldn't be added to the audit log. It
+	// must not be nil.
 	OnSaveError func(subjects []Subject, err error)
 }
 
@@ -26,8 +27,8 @@ func WithAuthor(ctx context.Context, author *Author) context.Context {
 	return context.WithValue(ctx, authorKey{}, author)
 }
 
-// AuthorFromContext returns the author set by [WithAuthor], or nil if the change comes from a program rather
-// than an operator.
+// AuthorFromContext returns the author set by [WithAuthor], or nil if the change comes from a
+// program rather than an operator.
 func AuthorFromContext(ctx context.Context) *Author {
 	author, _ := ctx.Value(authorKey{}).(*Author)
 	return author

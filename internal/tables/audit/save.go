@@ -19,29 +19,39 @@ func (t *Table) Save(ctx context.Context, author *Author, subject Subject) error
 	})
 }
 
+// Receipt is the outcome of [Table.SaveIn]. The zero value has nothing to report.
+type Receipt struct {
+	author  *Author
+	unsaved []Subject
+	cause   error
+}
+
+// ReportUnsaved calls [Author.OnSaveError] if the change wasn't recorded.
+func (r Receipt) ReportUnsaved() {
+	if r.cause != nil {
+		r.author.OnSaveError(r.unsaved, r.cause)
+	}
+}
+
 // SaveIn records a change inside the transaction that makes it, using a savepoint so that a failure
-// doesn't prevent the change.
-//
-// At most one of the results is set. notSaved means that the change wasn't recorded, but the
-// transaction can still commit. err means that the transaction is no longer usable.
-func (t *Table) SaveIn(
-	ctx context.Context, conn tables.Conn, author *Author, subjects []Subject,
-) (notSaved, err error) {
+// doesn't prevent the change. It returns an error only if the transaction is no longer usable.
+// Other failures are kept in the receipt, for the caller to report if the change commits.
+func (t *Table) SaveIn(ctx context.Context, conn tables.Conn, author *Author, subjects []Subject) (Receipt, error) {
 	if _, err := conn.ExecContext(ctx, "savepoint idempotency_change"); err != nil {
-		return nil, err
+		return Receipt{}, err
 	}
 
 	insertErr := t.insert(ctx, conn, author, subjects)
 	if insertErr == nil {
-		return nil, nil
+		return Receipt{}, nil
 	}
 
 	if _, err := conn.ExecContext(ctx, "rollback to savepoint idempotency_change"); err != nil {
 		// If the savepoint is gone, the failed insert ended the whole transaction, as a deadlock
 		// does on MySQL. That makes the insert's error the one to report.
-		return nil, insertErr
+		return Receipt{}, insertErr
 	}
-	return insertErr, nil
+	return Receipt{author: author, unsaved: subjects, cause: insertErr}, nil
 }
 
 // insert adds a row for each subject, in a single statement.

@@ -24,21 +24,21 @@ type Statements struct {
 
 // The dialects differ only in how they handle times, and in whether a purge is limited to a batch.
 var (
-	postgreSQLMarks = tables.Placeholders{
+	postgreSQLPlaceholders = tables.Placeholders{
 		"now":     "clock_timestamp()",
 		"time":    "to_json(changed_at)",
 		"cutoff":  "now() - make_interval(secs => $2)",
 		"bounded": "",
 	}
 
-	mySQLMarks = tables.Placeholders{
+	mySQLPlaceholders = tables.Placeholders{
 		"now":     "utc_timestamp(6)",
 		"time":    "concat(changed_at)",
 		"cutoff":  "utc_timestamp(6) - interval $2 second",
 		"bounded": " limit 5000",
 	}
 
-	sqliteMarks = tables.Placeholders{
+	sqlitePlaceholders = tables.Placeholders{
 		"now":     "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
 		"time":    "changed_at",
 		"cutoff":  "strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')",
@@ -63,6 +63,7 @@ func buildStatements(fill tables.Filler) Statements {
 		insertChanges: fill("insert into {schema}idempotency_change " +
 			"({shardColumn}changed_at, event_id, id, subscriber_id, changed_by, action, position) values "),
 
+		// In sharded tables, all entries have the shard key '0'.
 		changeValues: fill("({ifSharded '0', }{now}, ?, ?, ?, ?, ?, ?)"),
 
 		findChanges: fill(selectChanges + `

@@ -42,7 +42,7 @@ func (tx nameTx) endFailedRetry(ctx context.Context, e parked.Leased, f parked.F
 	}
 	if isCorrected {
 		// It was the old payload that failed, which must not delay the corrected one.
-		return tx.releaseLease(ctx, e.ID)
+		return tx.releaseLease(ctx, tx.conn, e.ID)
 	}
 
 	if err := tx.saveFailure(ctx, r, f, group); err != nil {
@@ -60,15 +60,6 @@ func (tx nameTx) isOutdated(ctx context.Context, e parked.Leased) (bool, error) 
 	var isOutdated bool
 	err := tx.conn.Scan(ctx, tx.Outdated, unchangedArgs(e), &isOutdated)
 	return isOutdated, err
-}
-
-// releaseLease ends a lease now, without counting it as abandoned.
-func (tx nameTx) releaseLease(ctx context.Context, id int64) error {
-	const (
-		remaining = 0
-		isRelease = true
-	)
-	return tx.exec(ctx, tx.hold, remaining, isRelease, id)
 }
 
 // saveFailure stores the failure and the time of the next retry, and ends the lease.
@@ -103,13 +94,27 @@ func (tx nameTx) removeFromQueue(ctx context.Context, r *row) error {
 
 // SetLease implements [parked.Table].
 func (t *Table) SetLease(ctx context.Context, e parked.Leased, remaining time.Duration) error {
-	isRelease := remaining == 0
-
 	err := t.transact(ctx, t.tables.Writers, mayBeLost, func(conn tables.Conn) error {
-		_, err := conn.ExecContext(ctx, t.hold, remaining.Microseconds(), isRelease, e.ID)
-		return err
+		if remaining == 0 {
+			return t.releaseLease(ctx, conn, e.ID)
+		}
+		return t.extendLease(ctx, conn, e.ID, remaining)
 	})
 	return tables.WrapError("change the lease of a parked event", err)
+}
+
+// releaseLease ends a lease now, and resets the event's count of abandoned leases.
+func (t *Table) releaseLease(ctx context.Context, conn tables.Conn, id int64) error {
+	const resetAbandoned = true
+	_, err := conn.ExecContext(ctx, t.hold, int64(0), resetAbandoned, id)
+	return err
+}
+
+// extendLease makes a lease expire after the remaining time.
+func (t *Table) extendLease(ctx context.Context, conn tables.Conn, id int64, remaining time.Duration) error {
+	const resetAbandoned = false
+	_, err := conn.ExecContext(ctx, t.hold, remaining.Microseconds(), resetAbandoned, id)
+	return err
 }
 
 // Identify implements [parked.Table]. It's safe to call again if the database's response was lost.
@@ -120,7 +125,15 @@ func (t *Table) Identify(ctx context.Context, e parked.Leased, eventID string, f
 		if err != nil {
 			return err
 		}
-		isOutdated, err = tx.saveEventID(ctx, e, eventID, fingerprint)
+		if err := tx.saveEventID(ctx, e, eventID, fingerprint); err != nil {
+			return err
+		}
+
+		// Checking the row against the new ID also succeeds if an earlier call has already saved
+		// it.
+		identified := e
+		identified.EventID = eventID
+		isOutdated, err = tx.isOutdated(ctx, identified)
 		return err
 	})
 	if sqlstate.IsDataException(err) {
@@ -139,16 +152,7 @@ func (t *Table) Identify(ctx context.Context, e parked.Leased, eventID string, f
 }
 
 // saveEventID gives the event's row a new event ID, unless the row has changed since it was leased.
-func (tx nameTx) saveEventID(
-	ctx context.Context, e parked.Leased, eventID string, fingerprint []byte,
-) (isOutdated bool, err error) {
+func (tx nameTx) saveEventID(ctx context.Context, e parked.Leased, eventID string, fingerprint []byte) error {
 	args := append([]any{eventID, hashEvent(e.Name, eventID), blob(fingerprint)}, unchangedArgs(e)...)
-	if err := tx.exec(ctx, tx.identify, args...); err != nil {
-		return false, err
-	}
-
-	// Checking the row against the new ID also succeeds if an earlier call has already saved it.
-	identified := e
-	identified.EventID = eventID
-	return tx.isOutdated(ctx, identified)
+	return tx.exec(ctx, tx.identify, args...)
 }

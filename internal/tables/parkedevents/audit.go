@@ -12,40 +12,42 @@ import (
 // transactAudited runs change in a durable transaction, and returns the number of events that it
 // changed.
 //
-// If an operator asked for the change (see [audit.AuthorFromContext]), the audit entries commit in the same
-// transaction. That keeps the audit log complete even if the process dies halfway through a large
-// group.
+// If an operator asked for the change (see [audit.AuthorFromContext]), the audit entries commit in
+// the same transaction. That keeps the audit log complete even if the process dies halfway through
+// a large group.
 func (t *Table) transactAudited(
 	ctx context.Context, limit conns.Limit, change func(conn tables.Conn) ([]audit.Subject, error),
 ) (int64, error) {
-	author := audit.AuthorFromContext(ctx)
-
 	var (
-		changed  []audit.Subject
-		notSaved error // why the change committed without its audit entries
+		changed []audit.Subject
+		receipt audit.Receipt
 	)
 	err := t.transact(ctx, limit, durable, func(conn tables.Conn) (err error) {
-		notSaved = nil // the transaction may have been restarted
-
 		changed, err = change(conn)
 		if err != nil {
 			return err
 		}
-		if author == nil || len(changed) == 0 {
-			return nil
-		}
 
-		notSaved, err = t.audit.SaveIn(ctx, conn, author, changed)
+		receipt, err = t.auditOperatorChange(ctx, conn, changed)
 		return err
 	})
 	if err != nil {
 		return 0, err
 	}
 
-	if notSaved != nil {
-		author.OnSaveError(changed, notSaved)
-	}
+	receipt.ReportUnsaved()
 	return int64(len(changed)), nil
+}
+
+// auditOperatorChange adds the changed events to the audit log if an operator changed them.
+func (t *Table) auditOperatorChange(
+	ctx context.Context, conn tables.Conn, changed []audit.Subject,
+) (audit.Receipt, error) {
+	author := audit.AuthorFromContext(ctx)
+	if author == nil || len(changed) == 0 {
+		return audit.Receipt{}, nil
+	}
+	return t.audit.SaveIn(ctx, conn, author, changed)
 }
 
 // auditSubjects describes the rows' events for the audit log.

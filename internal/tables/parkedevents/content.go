@@ -17,13 +17,16 @@ const selectContent = `select {bytes uuid}, {bytes metadata}, {bytes substr(payl
 			{bytes topic}, {bytes context}
 		from {schema}idempotency_parked where id = ? limit 1`
 
-// Content implements [parked.Operator].
+// Content implements [parked.Operator]. It returns nil if the event is gone.
 func (t *Table) Content(ctx context.Context, id int64, maxBytes int) (*parked.Content, error) {
 	maxBytes = min(max(0, maxBytes), maxMessageBytes)
 
 	found, err := queryForOperator(ctx, t, scanContent, selectContent, maxBytes, id)
-	if err != nil || len(found) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(found) == 0 {
+		return nil, nil
 	}
 
 	content := &found[0]

@@ -49,9 +49,12 @@ func (t *Table) correctInTx(ctx context.Context, conn tables.Conn, c parked.Corr
 	// Check before taking any locks, so that the operator doesn't have to wait for a retry that
 	// visibly holds a lease.
 	const withoutContent = 0
-	msg, err := t.readMessage(ctx, conn, c.ID, withoutContent)
+	msg, found, err := t.readMessage(ctx, conn, c.ID, withoutContent)
 	if err != nil {
 		return correctionResult{}, err
+	}
+	if !found {
+		return declineCorrection(parked.ErrChanged), nil
 	}
 	if reason := msg.checkCorrectable(c); reason != nil {
 		return declineCorrection(reason), nil
@@ -74,9 +77,12 @@ func (t *Table) correctInTx(ctx context.Context, conn tables.Conn, c parked.Corr
 func (tx nameTx) correctIfUnchanged(
 	ctx context.Context, c parked.Correction, lockedClaim idempotency.Key,
 ) (correctionResult, error) {
-	msg, err := tx.readMessage(ctx, tx.conn, c.ID, maxMessageBytes)
+	msg, found, err := tx.readMessage(ctx, tx.conn, c.ID, maxMessageBytes)
 	if err != nil {
 		return correctionResult{}, err
+	}
+	if !found {
+		return declineCorrection(parked.ErrChanged), nil
 	}
 	if reason := msg.checkCorrectable(c); reason != nil {
 		return declineCorrection(reason), nil
@@ -149,7 +155,7 @@ func (tx nameTx) invalidateWaitingRetries(ctx context.Context, id int64) error {
 // addToQueueTotal adds growth to the totals of the queue that r belongs to.
 func (tx nameTx) addToQueueTotal(ctx context.Context, r *row, growth usage) error {
 	if r.state != parked.Behind {
-		return tx.updateHead(ctx, r, r.queueTotal.plus(growth))
+		return tx.promoteOrUpdateHead(ctx, r, r.queueTotal.plus(growth))
 	}
 
 	head, err := tx.findHead(ctx, r.queueHash)
@@ -159,7 +165,7 @@ func (tx nameTx) addToQueueTotal(ctx context.Context, r *row, growth usage) erro
 	if head == nil {
 		return errRestartTx
 	}
-	return tx.updateHead(ctx, head, head.queueTotal.plus(growth))
+	return tx.promoteOrUpdateHead(ctx, head, head.queueTotal.plus(growth))
 }
 
 // storedMessage is a row together with everything needed to decide on a correction.
@@ -181,30 +187,33 @@ const selectMessage = `select held_until > {now} or event_id = '' and leases > 0
 		select count(*) from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) > 0, {bytes substr(context, 1, ?)}, {bytes substr(payload, 1, ?)} from {schema}idempotency_parked p where id = ? limit 1`
 
-// readMessage reads an event, truncating its notes and payload to maxBytes each. It returns the
-// zero value if the event is gone.
-func (t *Table) readMessage(ctx context.Context, conn tables.Conn, id int64, maxBytes int) (storedMessage, error) {
+// readMessage reads an event, truncating its notes and payload to maxBytes each.
+func (t *Table) readMessage(
+	ctx context.Context, conn tables.Conn, id int64, maxBytes int,
+) (msg storedMessage, found bool, err error) {
 	r, err := findRow(ctx, conn, t.readRow, id)
 	if err != nil || r == nil {
-		return storedMessage{}, err
+		return storedMessage{}, false, err
 	}
 
-	msg := storedMessage{row: *r}
+	msg = storedMessage{row: *r}
 	err = conn.Scan(ctx, t.expand(selectMessage), []any{maxBytes, maxBytes, id},
 		&msg.isRunning, &msg.hasClaim, tables.Bytes{To: &msg.notes}, tables.Bytes{To: &msg.payload})
 	if errors.Is(err, sql.ErrNoRows) {
-		return storedMessage{}, nil
+		return storedMessage{}, false, nil
 	}
-	return msg, err
+	if err != nil {
+		return storedMessage{}, false, err
+	}
+	return msg, true, nil
 }
 
 // checkCorrectable returns the reason why the event can't be corrected right now, or nil.
 func (m storedMessage) checkCorrectable(c parked.Correction) error {
-	isGone := m.id == 0 || m.name != c.Name
 	isSetAsideWithID := m.queueHash == "" && m.claim.EventID != "" && !m.hadNoID
 
 	switch {
-	case isGone:
+	case m.name != c.Name:
 		return parked.ErrChanged
 
 	case m.isRunning:

@@ -8,10 +8,10 @@ import (
 )
 
 // dialect is the part of parking that differs between databases. Statements are written once, with
-// marks in braces wherever the SQL varies; see [tables.Placeholders].
+// placeholders in braces wherever the SQL varies; see [tables.Placeholders].
 type dialect interface {
-	// marks returns the SQL for the following marks. A mark is empty if the database doesn't need
-	// it.
+	// placeholders returns the SQL for the following placeholders. A placeholder is empty if the
+	// database doesn't need it.
 	//
 	// Time:
 	//
@@ -50,13 +50,13 @@ type dialect interface {
 	// Batches:
 	//
 	//	{pairs}             turns a tables.KeyList into rows of (asked_line, asked_event)
-	marks() tables.Placeholders
+	placeholders() tables.Placeholders
 
 	// gateCondition returns a condition that's true if the gate is closed, meaning that a queued
 	// event has the given queue hash or event hash. Both are SQL expressions.
 	//
-	// [New] derives two more marks from it: {gate} takes the hashes as arguments, and {gateOfPair}
-	// reads them from {pairs}. On MySQL, both accept a locking clause.
+	// [New] derives two more placeholders from it: {gate} takes the hashes as arguments, and
+	// {gateOfPair} reads them from {pairs}. On MySQL, both accept a locking clause.
 	gateCondition(queueHash, eventHash string) string
 
 	// checkTables returns an error wrapping [errors.ErrUnsupported] if the parking tables are

@@ -68,7 +68,10 @@ func (t *Table) discardInTx(ctx context.Context, conn tables.Conn, batch eventSe
 
 	// If this didn't free enough space, the next attempt to park a held message marks the name as
 	// full again.
-	return discarded, tx.exec(ctx, tx.noteRoom, tx.name)
+	if err := tx.exec(ctx, tx.noteRoom, tx.name); err != nil {
+		return nil, err
+	}
+	return discarded, nil
 }
 
 // claimableRows returns one row for each event ID that will have no parked messages left once rows

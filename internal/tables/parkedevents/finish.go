@@ -73,7 +73,9 @@ func (t *Table) finishAlone(ctx context.Context, c coordinator, req *finishReque
 
 	case c.finishLock <- struct{}{}:
 		defer func() { <-c.finishLock }()
-		return t.finishAsLeader(ctx, req, nil)
+		return t.withNameLock(ctx, req.event.Name, func(tx nameTx) error {
+			return tx.finishBatch(ctx, []*finishRequest{req})
+		})
 	}
 }
 
@@ -87,7 +89,7 @@ func (r *finishRequest) waitForLeader(ctx context.Context) error {
 }
 
 // finishAsLeader runs one transaction for the caller's own request and for those on the waiting
-// channel, which may be nil. The caller must hold [coordinator.finishLock].
+// channel. The caller must hold [coordinator.finishLock].
 func (t *Table) finishAsLeader(ctx context.Context, own *finishRequest, waiting <-chan *finishRequest) error {
 	batch := []*finishRequest{own}
 	err := t.withNameLock(ctx, own.event.Name, func(tx nameTx) error {
@@ -122,8 +124,7 @@ func (tx nameTx) finishBatch(ctx context.Context, batch []*finishRequest) error 
 		req.next = nil
 	}
 
-	// Only PostgreSQL has this statement.
-	if tx.finish != "" {
+	if tx.isPostgreSQL() {
 		return tx.finishInOneStatement(ctx, batch)
 	}
 
@@ -153,19 +154,30 @@ func (tx nameTx) findFinished(ctx context.Context, batch []*finishRequest) ([]ro
 func (tx nameTx) leaseNewHeads(
 	ctx context.Context, batch []*finishRequest, finished []row, heads map[string]*row,
 ) error {
-	byDuration := make(map[time.Duration][]*parked.Leased)
+	type successors struct {
+		ids      []int64
+		requests []*finishRequest
+	}
+
+	byDuration := make(map[time.Duration]successors)
 	for _, r := range finished {
 		req := requestFor(batch, r)
-		head := heads[r.queueHash]
-		if head != nil && req.nextLease > 0 {
-			req.next = &parked.Leased{ID: head.id}
-			byDuration[req.nextLease] = append(byDuration[req.nextLease], req.next)
+		head, hasHead := heads[r.queueHash]
+		if hasHead && req.nextLease > 0 {
+			group := byDuration[req.nextLease]
+			group.ids = append(group.ids, head.id)
+			group.requests = append(group.requests, req)
+			byDuration[req.nextLease] = group
 		}
 	}
 
-	for duration, events := range byDuration {
-		if err := tx.leaseAndLoad(ctx, events, duration); err != nil {
+	for duration, group := range byDuration {
+		events, err := tx.leaseAndLoad(ctx, group.ids, duration)
+		if err != nil {
 			return err
+		}
+		for i, req := range group.requests {
+			req.next = &events[i]
 		}
 	}
 	return nil
@@ -192,7 +204,8 @@ func (tx nameTx) finishInOneStatement(ctx context.Context, batch []*finishReques
 		leaseMicros = append(leaseMicros, strconv.FormatInt(req.nextLease.Microseconds(), 10))
 	}
 
-	scanIntoRequest := func(rows *sql.Rows, next *parked.Leased) error {
+	scanIntoRequest := func(rows *sql.Rows) error {
+		next := &parked.Leased{}
 		var position int // SQL arrays start at 1
 		if err := scanLeased(rows, next, &position); err != nil {
 			return err
@@ -201,6 +214,5 @@ func (tx nameTx) finishInOneStatement(ctx context.Context, batch []*finishReques
 		return nil
 	}
 
-	_, err := queryAll(ctx, tx.conn, scanIntoRequest, tx.finish, ids, hashesWithIDs, leaseMicros, tx.name, tx.revision)
-	return err
+	return queryEach(ctx, tx.conn, scanIntoRequest, tx.finish, ids, hashesWithIDs, leaseMicros, tx.name, tx.revision)
 }

@@ -22,7 +22,7 @@ func (t *Table) CheckGate(ctx context.Context, conn tables.Conn, eventID string)
 
 	gate.IsChecked = true
 	if t.isMySQL(conn) {
-		return t.answerGateOnMySQL(ctx, conn, gate, eventID)
+		return t.checkGateOnMySQL(ctx, conn, gate, eventID)
 	}
 
 	query, args, dest := t.GateQuery(gate, eventID)

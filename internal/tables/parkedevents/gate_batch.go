@@ -2,6 +2,7 @@ package parkedevents
 
 import (
 	"context"
+	"slices"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -48,7 +49,7 @@ func (t *Table) CheckGates(ctx context.Context, conn tables.Conn) error {
 	}
 
 	if t.isMySQL(conn) {
-		return t.answerBatchOnMySQL(ctx, conn, gates)
+		return t.checkGatesOnMySQL(ctx, conn, gates)
 	}
 	return gates.runQuery(ctx, conn, t.Gates)
 }
@@ -76,7 +77,7 @@ func (g *Gates) Read(rows tables.Rows, leading ...any) error {
 		eventHash string
 		isClosed  bool
 	)
-	columns := append(leading, &eventHash, &isClosed)
+	columns := slices.Concat(leading, []any{&eventHash, &isClosed})
 
 	for rows.Next() {
 		if err := rows.Scan(columns...); err != nil {

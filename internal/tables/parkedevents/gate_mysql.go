@@ -26,12 +26,12 @@ const (
 // sessionQuery runs a query that includes [sessionColumns], and scans those columns into session.
 type sessionQuery func(conn tables.Conn, session ...any) error
 
-// answerGateOnMySQL is the MySQL and Vitess part of [Table.CheckGate].
+// checkGateOnMySQL is the MySQL and Vitess part of [Table.CheckGate].
 //
 // A plain read in the event's transaction would fix the handler's snapshot before the handler has
 // started, so the gate runs on a second connection. If that fails, it falls back to a locking read
 // in the transaction. That's the last resort, because the locks make parking wait for the handler.
-func (t *Table) answerGateOnMySQL(ctx context.Context, conn tables.Conn, gate *parked.Gate, eventID string) error {
+func (t *Table) checkGateOnMySQL(ctx context.Context, conn tables.Conn, gate *parked.Gate, eventID string) error {
 	query, args, dest := t.GateQuery(gate, eventID)
 
 	isCurrent := t.queryOnSecondConn(ctx, func(second tables.Conn, session ...any) error {
@@ -49,8 +49,8 @@ func (t *Table) answerGateOnMySQL(ctx context.Context, conn tables.Conn, gate *p
 	return conn.Scan(ctx, t.expand(lockingQuery+" limit 1"), args, dest)
 }
 
-// answerBatchOnMySQL is like [Table.answerGateOnMySQL], but for the claims of a batch.
-func (t *Table) answerBatchOnMySQL(ctx context.Context, conn tables.Conn, gates *Gates) error {
+// checkGatesOnMySQL is like [Table.checkGateOnMySQL], but for the claims of a batch.
+func (t *Table) checkGatesOnMySQL(ctx context.Context, conn tables.Conn, gates *Gates) error {
 	query := t.expand("select " + sessionColumns + ", " + gatesOfPairs)
 
 	isCurrent := t.queryOnSecondConn(ctx, func(second tables.Conn, session ...any) error {
@@ -84,7 +84,7 @@ func (t *Table) queryOnSecondConn(ctx context.Context, query sessionQuery) bool 
 		}
 		defer func() { _ = conn.Close() }()
 
-		isCurrent, err = t.queryAndCheckSession(conn, query)
+		isCurrent, err = t.queryOrDiscardConn(conn, query)
 		return err
 	})
 	return err == nil && isCurrent
@@ -103,9 +103,9 @@ func (t *Table) mayGetSecondConn(pool sql.DBStats) bool {
 	return failedAt == nil || time.Since(*failedAt) >= secondConnBackoff
 }
 
-// queryAndCheckSession runs the query and reports whether its result is current. It removes the
+// queryOrDiscardConn runs the query and reports whether its result is current. It removes the
 // connection from the pool if the query fails or autocommit is off.
-func (t *Table) queryAndCheckSession(conn *sql.Conn, query sessionQuery) (bool, error) {
+func (t *Table) queryOrDiscardConn(conn *sql.Conn, query sessionQuery) (bool, error) {
 	var autocommit, readOnly, engineReadOnly string
 	err := query(t.tables.On(conn), &autocommit, &readOnly, &engineReadOnly)
 	if err != nil || !tables.IsOn(autocommit) {

@@ -77,16 +77,11 @@ func (tx nameTx) leaseCandidates(ctx context.Context, req leaseRequest) ([]parke
 		return nil, err
 	}
 
-	events := runnableTogether(candidates)
-
-	pointers := make([]*parked.Leased, len(events))
-	for i := range events {
-		pointers[i] = &events[i]
+	var ids []int64
+	for _, c := range runnableTogether(candidates) {
+		ids = append(ids, c.ID)
 	}
-	if err := tx.leaseAndLoad(ctx, pointers, req.duration); err != nil {
-		return nil, err
-	}
-	return events, nil
+	return tx.leaseAndLoad(ctx, ids, req.duration)
 }
 
 // runnableTogether narrows a non-empty list of candidates to those that may be retried at the same
@@ -104,54 +99,58 @@ func runnableTogether(candidates []parked.Leased) []parked.Leased {
 	return events
 }
 
-// leaseAndLoad leases events by their IDs, and fills in all their other fields.
-func (tx nameTx) leaseAndLoad(ctx context.Context, events []*parked.Leased, duration time.Duration) error {
-	chunkSize := len(events)
+// leaseAndLoad leases the events with the given IDs, and returns them in the same order.
+func (tx nameTx) leaseAndLoad(ctx context.Context, ids []int64, duration time.Duration) ([]parked.Leased, error) {
+	chunkSize := len(ids)
 	if tx.conn.IsVitess() {
 		// Several messages together could exceed a Vitess tablet's limit on the size of a result.
 		chunkSize = 1
 	}
 
-	for chunk := range slices.Chunk(events, chunkSize) {
+	events := make([]parked.Leased, 0, len(ids))
+	for chunk := range slices.Chunk(ids, chunkSize) {
 		if err := tx.startLeases(ctx, chunk, duration); err != nil {
-			return err
+			return nil, err
 		}
-		if err := tx.loadLeased(ctx, chunk); err != nil {
-			return err
+
+		loaded, err := tx.loadLeased(ctx, chunk)
+		if err != nil {
+			return nil, err
 		}
+		events = append(events, loaded...)
 	}
-	return nil
+	return events, nil
 }
 
-func (tx nameTx) startLeases(ctx context.Context, events []*parked.Leased, duration time.Duration) error {
-	list, ids := inListFunc(events, func(e *parked.Leased) any { return e.ID })
+func (tx nameTx) startLeases(ctx context.Context, ids []int64, duration time.Duration) error {
+	list, idArgs := inList(ids)
 	statement := tx.expand("update {schema}idempotency_parked {byID} set held_until = {now} + ?, leases = leases + 1" +
 		" where id in " + list + " {bounded}")
-	args := append([]any{duration.Microseconds()}, ids...)
+	args := append([]any{duration.Microseconds()}, idArgs...)
 	return tx.exec(ctx, statement, args...)
 }
 
-// loadLeased overwrites each event with the contents of the row that has its ID.
-func (tx nameTx) loadLeased(ctx context.Context, events []*parked.Leased) error {
-	list, ids := inListFunc(events, func(e *parked.Leased) any { return e.ID })
+// loadLeased returns the events with the given IDs, in the same order.
+func (tx nameTx) loadLeased(ctx context.Context, ids []int64) ([]parked.Leased, error) {
+	list, idArgs := inList(ids)
 	query := tx.expand(selectLeased + " from {schema}idempotency_parked {byID} where id in " + list + " {bounded}")
 	scan := func(rows *sql.Rows, e *parked.Leased) error {
 		return scanLeased(rows, e)
 	}
 
-	found, err := queryAll(ctx, tx.conn, scan, query, ids...)
+	found, err := queryAll(ctx, tx.conn, scan, query, idArgs...)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if len(found) < len(events) {
-		return sql.ErrNoRows
+	if len(found) < len(ids) {
+		return nil, sql.ErrNoRows
 	}
 
-	for _, loaded := range found {
-		i := slices.IndexFunc(events, func(e *parked.Leased) bool { return e.ID == loaded.ID })
-		*events[i] = loaded
+	events := make([]parked.Leased, len(ids))
+	for _, e := range found {
+		events[slices.Index(ids, e.ID)] = e
 	}
-	return nil
+	return events, nil
 }
 
 // scanCandidate scans just enough of an event to decide whether to lease it.

@@ -42,7 +42,10 @@ func (t *Table) withNameLock(ctx context.Context, name string, do func(tx nameTx
 func (t *Table) lockName(ctx context.Context, conn tables.Conn, name string) (nameTx, error) {
 	tx := nameTx{Table: t, conn: conn, name: name}
 	err := conn.Scan(ctx, t.takeLock, []any{name}, &tx.revision, &tx.total.events, &tx.total.bytes)
-	return tx, err
+	if err != nil {
+		return nameTx{}, err
+	}
+	return tx, nil
 }
 
 func (tx nameTx) exec(ctx context.Context, statement string, args ...any) error {

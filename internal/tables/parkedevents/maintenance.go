@@ -10,8 +10,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Maintain implements [parked.Table]. It records a heartbeat to show that an instance is retrying the
-// name's events, and repairs queues that are blocked for no reason.
+// Maintain implements [parked.Table]. It records a heartbeat to show that an instance is retrying
+// the name's events, and repairs queues that are blocked for no reason.
 func (t *Table) Maintain(ctx context.Context, name string) error {
 	const action = "look after parked events"
 
@@ -131,7 +131,7 @@ func (tx nameTx) recountQueues(ctx context.Context) error {
 			continue
 		}
 
-		if err := tx.updateHead(ctx, head, q.total); err != nil {
+		if err := tx.promoteOrUpdateHead(ctx, head, q.total); err != nil {
 			return err
 		}
 	}

@@ -16,7 +16,7 @@ import (
 // mySQL is the [dialect] for MySQL and Vitess.
 type mySQL struct{}
 
-func (mySQL) marks() tables.Placeholders {
+func (mySQL) placeholders() tables.Placeholders {
 	return tables.Placeholders{
 		"now":         "timestampdiff(microsecond, 19700101, utc_timestamp(6))",
 		"claimTime":   "utc_timestamp(6)",
@@ -51,8 +51,7 @@ func (mySQL) gateCondition(queueHash, eventHash string) string {
 	hasEvent := "(select 1 from {schema}idempotency_parked force index (idempotency_parked_event) " +
 		"where event_hash = " + eventHash + " and line is not null limit 1 {arg})"
 
-	return `coalesce(` + hasQueue + `,
-			` + hasEvent + `, 0)`
+	return "coalesce(" + hasQueue + ",\n\t\t\t" + hasEvent + ", 0)"
 }
 
 func (mySQL) checkTables(ctx context.Context, db *sql.DB, schema string) error {

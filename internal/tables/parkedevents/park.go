@@ -20,9 +20,9 @@ func (t *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limi
 		return t.rejectTooLarge(ctx, event, fmt.Sprint("and the limit is ", maxBytes))
 	}
 
-	var declined error
+	var result parkResult
 	err := t.transact(ctx, t.eventLimit, durable, func(conn tables.Conn) (err error) {
-		declined, err = t.parkInTx(ctx, conn, event, limits)
+		result, err = t.parkInTx(ctx, conn, event, limits)
 		return err
 	})
 	if errors.Is(err, tables.ErrTooLong) {
@@ -31,41 +31,44 @@ func (t *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limi
 	if err != nil {
 		return tables.WrapError("park an event", err)
 	}
-	return declined
+	return result.declined
 }
 
-// parkInTx takes the locks that parking needs and adds the event. If the event is already processed
-// or parking is full, declined says so. That's separate from err because a failed transaction loses
-// its connection.
+type parkResult struct {
+	// declined says why the event wasn't parked: it's already processed, or parking is full. It
+	// isn't returned as the transaction's error, because a failed transaction loses its connection.
+	declined error
+}
+
+// parkInTx takes the locks that parking needs and adds the event.
 func (t *Table) parkInTx(
 	ctx context.Context, conn tables.Conn, event incomingEvent, limits parked.Limits,
-) (declined, err error) {
+) (parkResult, error) {
 	key := idempotency.Key{SubscriberID: event.SubscriberID, EventID: event.EventID}
 	isClaimed, err := t.lockClaim(ctx, conn, key)
 	if err != nil {
-		return nil, err
+		return parkResult{}, err
 	}
 	if isClaimed && !event.DespiteClaim {
-		return parked.ErrClaimed, nil
+		return parkResult{declined: parked.ErrClaimed}, nil
 	}
 
 	c := t.coordinatorFor(event.Name)
 	if err := c.lockPark(ctx); err != nil {
-		return nil, err
+		return parkResult{}, err
 	}
 	defer c.unlockPark()
 
 	tx, err := t.lockName(ctx, conn, event.Name)
 	if err != nil {
-		return nil, err
+		return parkResult{}, err
 	}
 
 	err = tx.add(ctx, event, limits)
 	if errors.Is(err, parked.ErrFull) {
-		declined = err
-		return declined, tx.markFull(ctx)
+		return parkResult{declined: err}, tx.markFull(ctx)
 	}
-	return nil, err
+	return parkResult{}, err
 }
 
 // add stores the event at the end of its queue, unless it's already parked. It returns
@@ -91,7 +94,7 @@ func (tx nameTx) add(ctx context.Context, event incomingEvent, limits parked.Lim
 		return err
 	}
 	if head == nil {
-		return tx.insertEvent(ctx, event, event.size, noHeadUpdate)
+		return tx.insertEvent(ctx, event, event.size)
 	}
 	return tx.addBehind(ctx, head, event, limits)
 }
@@ -130,23 +133,35 @@ func (tx nameTx) addBehind(ctx context.Context, head *row, event incomingEvent, 
 
 	// On PostgreSQL, the insert can update the head's totals itself, but it can't promote a head
 	// that's still marked as behind.
-	if tx.insertAndCount != "" && head.state != parked.Behind {
-		return tx.insertEvent(ctx, event, usage{}, head.id)
+	if tx.isPostgreSQL() && head.state != parked.Behind {
+		args := append(tx.insertArgs(event, usage{}), head.id)
+		return tx.exec(ctx, tx.insertAndCount, args...)
 	}
 
-	if err := tx.updateHead(ctx, head, queueTotal); err != nil {
+	if err := tx.promoteOrUpdateHead(ctx, head, queueTotal); err != nil {
 		return err
 	}
-	return tx.insertEvent(ctx, event, usage{}, noHeadUpdate)
+	return tx.insertEvent(ctx, event, usage{})
 }
 
-// noHeadUpdate is a headID for [nameTx.insertEvent] that matches no row.
-const noHeadUpdate = 0
-
 // insertEvent inserts the event's row with the given queue totals, and adds the event to the name's
-// totals. On PostgreSQL, it also adds the event to the totals in the row with headID.
-func (tx nameTx) insertEvent(ctx context.Context, event incomingEvent, queueTotal usage, headID int64) error {
-	args := []any{
+// totals.
+func (tx nameTx) insertEvent(ctx context.Context, event incomingEvent, queueTotal usage) error {
+	args := tx.insertArgs(event, queueTotal)
+	if tx.isPostgreSQL() {
+		const noHead int64 = 0 // matches no row
+		return tx.exec(ctx, tx.insertAndCount, append(args, noHead)...)
+	}
+
+	if err := tx.exec(ctx, tx.insert, args...); err != nil {
+		return err
+	}
+	return tx.addToNameTotal(ctx, event.size)
+}
+
+// insertArgs returns the arguments for [Statements.insert].
+func (tx nameTx) insertArgs(event incomingEvent, queueTotal usage) []any {
+	return []any{
 		event.Name,
 		event.queueHash,
 		tx.revision, // place
@@ -173,14 +188,6 @@ func (tx nameTx) insertEvent(ctx context.Context, event incomingEvent, queueTota
 		event.metadata,
 		blob(event.Message.Payload),
 	}
-	if tx.insertAndCount != "" {
-		return tx.exec(ctx, tx.insertAndCount, append(args, headID)...)
-	}
-
-	if err := tx.exec(ctx, tx.insert, args...); err != nil {
-		return err
-	}
-	return tx.addToNameTotal(ctx, event.size)
 }
 
 // rejectTooLarge returns [parked.ErrTooLarge] with the given detail. It also marks the name as

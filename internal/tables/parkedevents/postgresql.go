@@ -13,7 +13,7 @@ import (
 // postgreSQL is the [dialect] for PostgreSQL.
 type postgreSQL struct{}
 
-func (postgreSQL) marks() tables.Placeholders {
+func (postgreSQL) placeholders() tables.Placeholders {
 	return tables.Placeholders{
 		"now":          "(extract(epoch from statement_timestamp()) * 1000000)::bigint",
 		"claimTime":    "now()",
@@ -99,8 +99,7 @@ const gatesOnPostgreSQL = `select asked_event,
 	from {pairs}`
 
 // countOnPostgreSQL is a prefix for [Statements.insert] that adds the event to the totals of its
-// queue and name. It shares the insert's arguments, and $26 is the ID of the queue's head or
-// [noHeadUpdate].
+// queue and name. It shares the insert's arguments, and $26 is the ID of the head to update.
 const countOnPostgreSQL = `with of_line as (
 		update {schema}idempotency_parked set line_events = line_events + 1, line_bytes = line_bytes + $6 where id = $26
 	), of_name as (

@@ -29,14 +29,19 @@ func (t *Table) ProbeRetrying(
 func (t *Table) leaseFromNextGroup(
 	ctx context.Context, req leaseRequest, afterGroup string, conditionArgs ...any,
 ) ([]parked.Leased, error) {
-	req.filterArgs = append([]any{afterGroup}, conditionArgs...)
-	events, err := t.findAndLease(ctx, req)
+	leaseAfter := func(group string) ([]parked.Leased, error) {
+		req.filterArgs = append([]any{group}, conditionArgs...)
+		return t.findAndLease(ctx, req)
+	}
+
+	events, err := leaseAfter(afterGroup)
 	if err != nil {
 		return nil, err
 	}
 
-	if len(events) == 0 && afterGroup != "" {
-		return t.leaseFromNextGroup(ctx, req, "", conditionArgs...)
+	const beforeFirstGroup = ""
+	if len(events) == 0 && afterGroup != beforeFirstGroup {
+		return leaseAfter(beforeFirstGroup)
 	}
 	return events, nil
 }

@@ -15,21 +15,35 @@ type scanFunc[T any] func(rows *sql.Rows, dest *T) error
 // queryAll runs a query on conn and returns all its rows. If the result breaks off, it returns the
 // rows so far along with the error.
 func queryAll[T any](ctx context.Context, conn tables.Conn, scan scanFunc[T], query string, args ...any) ([]T, error) {
+	var results []T
+	collect := func(rows *sql.Rows) error {
+		var result T
+		if err := scan(rows, &result); err != nil {
+			results = nil
+			return err
+		}
+		results = append(results, result)
+		return nil
+	}
+
+	err := queryEach(ctx, conn, collect, query, args...)
+	return results, err
+}
+
+// queryEach runs a query on conn and calls visit for each row.
+func queryEach(ctx context.Context, conn tables.Conn, visit func(*sql.Rows) error, query string, args ...any) error {
 	rows, err := conn.QueryContext(ctx, query, args...)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer func() { _ = rows.Close() }()
 
-	var results []T
 	for rows.Next() {
-		var result T
-		if err := scan(rows, &result); err != nil {
-			return nil, err
+		if err := visit(rows); err != nil {
+			return err
 		}
-		results = append(results, result)
 	}
-	return results, rows.Err()
+	return rows.Err()
 }
 
 // queryPool is like [queryAll], but takes its own connection from the pool.
@@ -42,20 +56,28 @@ func queryPool[T any](ctx context.Context, t *Table, scan scanFunc[T], query str
 	return results, err
 }
 
-// queryForOperator is like [queryPool], but first checks that the tables exist, since operators
-// also inspect stores that don't use parking. It expands the query and describes any error.
+// queryForOperator expands a query and returns all its rows; see [Table.readForOperator].
 func queryForOperator[T any](ctx context.Context, t *Table, scan scanFunc[T], query string, args ...any) ([]T, error) {
+	var results []T
+	err := t.readForOperator(ctx, func(conn tables.Conn) (err error) {
+		results, err = queryAll(ctx, conn, scan, t.expand(query), args...)
+		return err
+	})
+	return results, err
+}
+
+// readForOperator is like [Table.readOnly], but first checks that the tables exist, since operators
+// also inspect stores that don't use parking.
+func (t *Table) readForOperator(ctx context.Context, do func(conn tables.Conn) error) error {
 	const action = "read parked events"
 
 	if err := t.requireTables(ctx); err != nil {
-		return nil, tables.WrapError(action, err)
+		return tables.WrapError(action, err)
 	}
-
-	results, err := queryPool(ctx, t, scan, t.expand(query), args...)
-	return results, tables.WrapError(action, err)
+	return tables.WrapError(action, t.readOnly(ctx, do))
 }
 
-// inList returns the parenthesized placeholders and the arguments for an IN condition. There must
+// inList returns the parenthesized parameters and the arguments for an IN condition. There must
 // be at least one value.
 func inList[T any](values []T) (list string, args []any) {
 	return inListFunc(values, func(value T) any { return value })

@@ -14,9 +14,9 @@ func (tx nameTx) findHead(ctx context.Context, queueHash string) (*row, error) {
 	return findRow(ctx, tx.conn, tx.readFirst, queueHash, queueStart)
 }
 
-// updateHead saves a queue's totals in its first row. If that row was waiting behind another until
-// now, it also becomes due.
-func (tx nameTx) updateHead(ctx context.Context, head *row, total usage) error {
+// promoteOrUpdateHead saves a queue's totals in its first row. If that row was waiting behind
+// another until now, it also becomes due.
+func (tx nameTx) promoteOrUpdateHead(ctx context.Context, head *row, total usage) error {
 	if head.state == parked.Behind {
 		return tx.exec(ctx, tx.promote, total.events, total.bytes, tx.revision, head.id)
 	}
@@ -24,8 +24,8 @@ func (tx nameTx) updateHead(ctx context.Context, head *row, total usage) error {
 }
 
 // deleteRows deletes rows, which must be ordered oldest first, and updates their queues and the
-// name's totals. It returns the remaining head of each affected queue by queue hash, with nil for a
-// queue that's now empty.
+// name's totals. It returns the remaining head of each affected queue that still has events, by
+// queue hash.
 func (tx nameTx) deleteRows(ctx context.Context, rows []row) (map[string]*row, error) {
 	if err := tx.execOnRows(ctx, rows, "delete from {schema}idempotency_parked"); err != nil {
 		return nil, err
@@ -44,7 +44,9 @@ func (tx nameTx) deleteRows(ctx context.Context, rows []row) (map[string]*row, e
 		if err != nil {
 			return nil, err
 		}
-		heads[queueHash] = head
+		if head != nil {
+			heads[queueHash] = head
+		}
 	}
 
 	if err := tx.exec(ctx, tx.subtractUsage, len(rows), len(rows), freedBytes, tx.name); err != nil {
@@ -78,5 +80,8 @@ func (tx nameTx) shrinkQueue(ctx context.Context, removed ...row) (*row, error) 
 	if err != nil || head == nil {
 		return nil, err
 	}
-	return head, tx.updateHead(ctx, head, head.queueTotal.plus(delta))
+	if err := tx.promoteOrUpdateHead(ctx, head, head.queueTotal.plus(delta)); err != nil {
+		return nil, err
+	}
+	return head, nil
 }

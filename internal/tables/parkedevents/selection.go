@@ -57,7 +57,8 @@ func (t *Table) resolveSelection(ctx context.Context, s parked.Selection) ([]eve
 		// Leave out events whose handler committed part of its work, since their writes need
 		// repairing first.
 		const isNotHalfDone = "not (despite_claim and {inBytes error})"
-		return t.resolveHeads(ctx, s.Name, math.MaxInt64, isNotHalfDone, []byte(fault.HalfDoneText))
+		const anyRevision = math.MaxInt64
+		return t.resolveHeads(ctx, s.Name, anyRevision, isNotHalfDone, []byte(fault.HalfDoneText))
 
 	default:
 		return t.resolveIDs(ctx, s.IDs)
@@ -107,8 +108,8 @@ func (t *Table) resolveIDs(ctx context.Context, ids []int64) ([]eventSet, error)
 	}
 
 	var sets []eventSet
-	for name, ids := range idsByName {
-		sets = append(sets, eventSet{name: name, ids: ids, filter: func(row) bool { return true }})
+	for name, idsOfName := range idsByName {
+		sets = append(sets, eventSet{name: name, ids: idsOfName, filter: func(row) bool { return true }})
 	}
 	return sets, nil
 }

@@ -94,10 +94,10 @@ func (t *Table) checkWritePrivileges(ctx context.Context, conn tables.Conn) erro
 		"insert into {schema}idempotency_parked_name (name, revision) values ('', 0) {orUpdate} revision = 0",
 		"delete from {schema}idempotency_claim where subscriber_id = '' and event_id = ''",
 	}
-	ignorePlan := func(*sql.Rows, *struct{}) error { return nil }
+	ignorePlan := func(*sql.Rows) error { return nil }
 
 	for _, statement := range writes {
-		if _, err := queryAll(ctx, conn, ignorePlan, "explain "+t.expand(statement)); err != nil {
+		if err := queryEach(ctx, conn, ignorePlan, "explain "+t.expand(statement)); err != nil {
 			return err
 		}
 	}

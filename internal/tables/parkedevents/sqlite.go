@@ -13,7 +13,7 @@ import (
 // sqlite is the [dialect] for SQLite.
 type sqlite struct{}
 
-func (sqlite) marks() tables.Placeholders {
+func (sqlite) placeholders() tables.Placeholders {
 	return tables.Placeholders{
 		"now":          "cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000",
 		"claimTime":    "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
@@ -45,8 +45,7 @@ func (sqlite) gateCondition(queueHash, eventHash string) string {
 	hasEvent := "exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event " +
 		"where event_hash = " + eventHash + " and line is not null)"
 
-	return hasQueue + `
-			or ` + hasEvent
+	return hasQueue + "\n\t\t\tor " + hasEvent
 }
 
 func (sqlite) checkTables(ctx context.Context, db *sql.DB, schema string) error {

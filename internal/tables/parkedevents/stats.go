@@ -5,6 +5,7 @@ import (
 	"database/sql"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // selectStats summarizes each name that has events or was served recently. All three arguments are
@@ -91,14 +92,16 @@ func (t *Table) Errors(ctx context.Context, token string, limit int) (parked.Err
 	}
 
 	counts := make(map[string]int64)
-	countError := func(rows *sql.Rows, _ *struct{}) error {
+	countError := func(rows *sql.Rows) error {
 		var text string
 		err := rows.Scan(encodedText{to: &text})
 		counts[text]++
 		return err
 	}
 
-	_, err = queryForOperator(ctx, t, countError, selectErrors, parsed.name, parsed.group, parsed.revision)
+	err = t.readForOperator(ctx, func(conn tables.Conn) error {
+		return queryEach(ctx, conn, countError, t.expand(selectErrors), parsed.name, parsed.group, parsed.revision)
+	})
 	return parked.ListErrors(counts, limit), err
 }
 
@@ -108,10 +111,12 @@ const selectProgress = `select {now}, count(case when failed_at <= ? and state =
 // Progress implements [parked.Operator].
 func (t *Table) Progress(ctx context.Context, name string, since int64) (parked.Progress, error) {
 	var progress parked.Progress
-	scan := func(rows *sql.Rows, _ *struct{}) error {
+	scan := func(rows *sql.Rows) error {
 		return rows.Scan(&progress.Now, &progress.Due, &progress.Failed)
 	}
 
-	_, err := queryForOperator(ctx, t, scan, selectProgress, since, since, name, since)
+	err := t.readForOperator(ctx, func(conn tables.Conn) error {
+		return queryEach(ctx, conn, scan, t.expand(selectProgress), since, since, name, since)
+	})
 	return progress, err
 }

@@ -26,10 +26,10 @@ const (
 type Table struct {
 	Statements
 
-	tables  *tables.Tables
-	audit   *audit.Table
-	dialect dialect
-	marks   tables.Placeholders
+	tables       *tables.Tables
+	audit        *audit.Table
+	dialect      dialect
+	placeholders tables.Placeholders
 
 	// eventLimit limits how many of the pool's connections events can use at once. Transactions
 	// that wait for a claim count against it too, or they could take the last connection from the
@@ -50,19 +50,23 @@ var _ parked.Table = (*Table)(nil)
 func New(t *tables.Tables, auditLog *audit.Table, eventLimit conns.Limit) (*Table, error) {
 	d := tables.Choose[dialect](t.Dialect, postgreSQL{}, mySQL{}, sqlite{})
 
-	marks := d.marks()
-	marks["gate"] = d.gateCondition("?", "?")
-	marks["gateOfPair"] = d.gateCondition("asked_line", "asked_event")
+	placeholders := d.placeholders()
+	placeholders["gate"] = d.gateCondition("?", "?")
+	placeholders["gateOfPair"] = d.gateCondition("asked_line", "asked_event")
 
-	statements, err := buildStatements(t, marks)
+	statements, err := buildStatements(t, placeholders)
+	if err != nil {
+		return nil, err
+	}
+
 	return &Table{
-		Statements: statements,
-		tables:     t,
-		audit:      auditLog,
-		dialect:    d,
-		marks:      marks,
-		eventLimit: eventLimit,
-	}, err
+		Statements:   statements,
+		tables:       t,
+		audit:        auditLog,
+		dialect:      d,
+		placeholders: placeholders,
+		eventLimit:   eventLimit,
+	}, nil
 }
 
 // Pool implements [parked.Table].
@@ -70,9 +74,13 @@ func (t *Table) Pool() parked.Pool {
 	return parked.Pool{ID: t.eventLimit, Size: cap(t.eventLimit)}
 }
 
-// expand fills in the marks, placeholder numbers and schema of a statement that isn't one of the
-// prebuilt [Statements].
+// expand fills in the placeholders, parameter numbers and schema of a statement that isn't one of
+// the prebuilt [Statements].
 func (t *Table) expand(statement string) string {
 	fillSchema := tables.In(t.tables.Schema)
-	return fillSchema(tables.Numbered(t.marks.Expand(statement)))
+	return fillSchema(tables.Numbered(t.placeholders.Expand(statement)))
+}
+
+func (t *Table) isPostgreSQL() bool {
+	return t.tables.Dialect == tables.PostgreSQL{}
 }

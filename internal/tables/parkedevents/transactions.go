@@ -28,10 +28,11 @@ const (
 var errRestartTx = errors.New("the events have changed meanwhile")
 
 // transact runs do in a transaction, on a connection that counts against limit unless limit is nil.
-// It may call do several times. If it fails, the connection is discarded; see [tables.Tables.WithConn].
+// It may call do several times. If it fails, the connection is discarded; see
+// [tables.Tables.WithConn].
 func (t *Table) transact(ctx context.Context, limit conns.Limit, d durability, do func(conn tables.Conn) error) error {
 	dialect := t.tables.Dialect
-	if dialect == (tables.PostgreSQL{}) {
+	if t.isPostgreSQL() {
 		dialect = indexScanDialect{durability: d}
 	}
 
@@ -83,11 +84,13 @@ func shouldRestart(err error) bool {
 // readOnly runs queries that take no locks. Only PostgreSQL needs a transaction for them, to scope
 // the planner settings of [indexScanDialect].
 func (t *Table) readOnly(ctx context.Context, do func(conn tables.Conn) error) error {
-	if t.tables.Dialect == (tables.PostgreSQL{}) {
-		return t.transact(ctx, nil, mayBeLost, do)
+	var unlimited conns.Limit
+
+	if t.isPostgreSQL() {
+		return t.transact(ctx, unlimited, mayBeLost, do)
 	}
 
-	return t.tables.WithConn(ctx, nil, func(sqlConn *sql.Conn) error {
+	return t.tables.WithConn(ctx, unlimited, func(sqlConn *sql.Conn) error {
 		conn := t.tables.On(sqlConn)
 		return conn.Unlimited(ctx, func() error {
 			return tables.RetryWhileBusy(ctx, func() error { return do(conn) })
