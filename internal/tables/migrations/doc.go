@@ -4,8 +4,8 @@
 // migration tool.
 //
 // Throughout the package, schema is the name that the user configured, or "" for the default. A
-// schemaPrefix is a quoted schema followed by a dot, ready to go in front of a table name. A mark
-// is a placeholder in SQL, such as {table}; see tables.Placeholders.
+// schemaPrefix is a quoted schema followed by a dot, ready to go in front of a table name. SQL can
+// contain placeholders such as {table}; see [tables.Placeholders].
 //
 // # Changing a table
 //

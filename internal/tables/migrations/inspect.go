@@ -34,6 +34,8 @@ var featureByVersion = map[int]string{
 // Inspect locates the store's tables and returns them along with their version. If the setup could
 // lose claims, the error wraps [idempotency.ErrSetup]. The caller must set the result's Access
 // field before using it.
+//
+// On PostgreSQL, Inspect may also record its choice of schema in a column comment; see [pinSchema].
 func Inspect(
 	ctx context.Context, dialect tables.Dialect, db *sql.DB, config tables.Config,
 ) (*tables.Tables, int, error) {

@@ -136,21 +136,6 @@ func MySQLSchema(ctx context.Context, db *sql.DB, schema string) (string, error)
 	return tables.Quote("`", schema) + ".", nil
 }
 
-// recordVersionSQL implements [backend].
-func (mySQL) recordVersionSQL(set Set, from, to int) string {
-	if !set.isStore() {
-		// Unlike a row in a version table, a comment needs no extra grant and no VSchema entry.
-		return fmt.Sprintf("alter table {table} comment = '"+versionComment+"'", to)
-	}
-	if set.IsSharded {
-		// Without the shard key, vtgate would begin a transaction on every shard, which the session
-		// may forbid.
-		return fmt.Sprintf(
-			"update {schema}idempotency_schema set version = %d where shard_key = '0' and version = %d", to, from)
-	}
-	return fmt.Sprintf("update {schema}idempotency_schema set version = %d where version = %d", to, from)
-}
-
 // version implements [backend].
 func (m mySQL) version(ctx context.Context, db queryer, set Set, schemaPrefix string) (int, error) {
 	if set.isStore() {
@@ -186,12 +171,21 @@ func (mySQL) versionFromComment(ctx context.Context, db queryer, set Set, schema
 
 	var comment string
 	err := db.QueryRowContext(ctx, query, tables.Unquote(schemaPrefix), set.Table).Scan(&comment)
+	if err != nil {
+		return set.impliedVersion(), err
+	}
 
-	// A comment in any other format means that no version has been recorded.
-	var recorded int
-	_, _ = fmt.Sscanf(comment, versionComment, &recorded)
+	if recorded, ok := parseVersionComment(comment); ok {
+		return max(recorded, set.impliedVersion()), nil
+	}
+	return set.impliedVersion(), nil
+}
 
-	return max(recorded, set.impliedVersion()), err
+// parseVersionComment returns the version in a table comment, or false if it doesn't record one.
+func parseVersionComment(comment string) (int, bool) {
+	var version int
+	_, err := fmt.Sscanf(comment, versionComment, &version)
+	return version, err == nil
 }
 
 // isMissingOnMySQL reports whether a query found no database, table or row, as happens until the

@@ -70,9 +70,8 @@ func (p postgreSQL) migrate(ctx context.Context, db *sql.DB, set Set, schema str
 		if err != nil {
 			return err
 		}
-		err = applyNextStep(ctx, db, tx, choice.schema.name, set, steps)
-		_ = tx.Rollback() // Releases the lock if the step didn't commit.
 
+		err = applyNextStepAndUnlock(ctx, db, tx, choice.schema.name, set, steps)
 		if sqlstate.Of(err) == sqlstate.LockNotAvailable {
 			if err := waitBeforeRetry(ctx); err != nil {
 				return err
@@ -83,11 +82,6 @@ func (p postgreSQL) migrate(ctx context.Context, db *sql.DB, set Set, schema str
 			return err
 		}
 	}
-}
-
-// recordVersionSQL implements [backend].
-func (postgreSQL) recordVersionSQL(_ Set, _, to int) string {
-	return fmt.Sprintf("comment on table {table} is '"+versionComment+"'", to)
 }
 
 // beginWithMigrationLock returns a transaction that holds the schema's migration lock, which keeps
@@ -133,12 +127,16 @@ func tryMigrationLock(ctx context.Context, tx *sql.Tx, schemaPrefix string) (boo
 	return acquired, err
 }
 
-// applyNextStep makes the next change that the tables need, if any. lockedTx must hold the
-// migration lock.
+// applyNextStepAndUnlock makes the next change that the tables need, if any. It always ends
+// lockedTx, which must hold the migration lock.
 //
-// Most changes run in lockedTx and commit it. Concurrent index builds can't run in a transaction,
-// so they take a second connection from db and leave lockedTx open.
-func applyNextStep(ctx context.Context, db *sql.DB, lockedTx *sql.Tx, schema string, set Set, steps []step) error {
+// Most changes run in lockedTx. Concurrent index builds can't run in a transaction, so they take a
+// second connection from db.
+func applyNextStepAndUnlock(
+	ctx context.Context, db *sql.DB, lockedTx *sql.Tx, schema string, set Set, steps []step,
+) error {
+	defer func() { _ = lockedTx.Rollback() }()
+
 	// Another instance may have migrated while this one was waiting for the lock.
 	state, err := readCatalog(ctx, lockedTx, schema, set)
 	if err != nil {
@@ -155,7 +153,10 @@ func applyNextStep(ctx context.Context, db *sql.DB, lockedTx *sql.Tx, schema str
 	}
 
 	if !state.tableExists {
-		return createTables(ctx, lockedTx, state, steps)
+		if err := createTables(ctx, lockedTx, state, steps); err != nil {
+			return err
+		}
+		return lockedTx.Commit()
 	}
 
 	next := slices.IndexFunc(steps, func(s step) bool { return s.version > state.version })
@@ -177,7 +178,7 @@ func applyNextStep(ctx context.Context, db *sql.DB, lockedTx *sql.Tx, schema str
 	return lockedTx.Commit()
 }
 
-// createTables applies all the steps in tx and commits it. Nothing is using the tables yet, so
+// createTables applies all the steps in tx. Nothing is using the tables yet, so
 // their indexes don't have to be built concurrently.
 func createTables(ctx context.Context, tx *sql.Tx, state catalogState, steps []step) error {
 	// CREATE SCHEMA IF NOT EXISTS would require the CREATE privilege even if the schema exists.
@@ -192,7 +193,7 @@ func createTables(ctx context.Context, tx *sql.Tx, state catalogState, steps []s
 			return err
 		}
 	}
-	return tx.Commit()
+	return nil
 }
 
 // buildIndexes executes a script's statements one at a time, outside a transaction. It disables

@@ -53,10 +53,14 @@ func readCatalog(ctx context.Context, db queryer, schema string, set Set) (catal
 		&state.isStandby,
 		&state.invalidIndex,
 	)
+	if err != nil {
+		return catalogState{}, err
+	}
+
 	if state.tableExists {
 		state.version = max(state.version, set.impliedVersion())
 	}
-	return state, err
+	return state, nil
 }
 
 // isUpToDate reports whether a migration to the target version has nothing left to do.

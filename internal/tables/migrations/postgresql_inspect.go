@@ -30,8 +30,11 @@ func (p postgreSQL) inspect(ctx context.Context, db *sql.DB, schema string) (sto
 	return storeInfo{dialect: tables.PostgreSQL{}, schemaPrefix: state.schemaPrefix, identity: identity}, nil
 }
 
-// FindOnPostgreSQL locates an outbox's table on PostgreSQL, and returns its quoted schema followed by a dot. If
-// the table is missing or the setup could lose rows, the error wraps [idempotency.ErrSetup].
+// FindOnPostgreSQL locates an outbox's table on PostgreSQL, and returns its quoted schema followed
+// by a dot. If the table is missing or the setup could lose rows, the error wraps
+// [idempotency.ErrSetup].
+//
+// It may also record its choice of schema in a column comment; see [pinSchema].
 func FindOnPostgreSQL(ctx context.Context, db *sql.DB, log *slog.Logger, schema string, set Set) (string, error) {
 	state, err := postgreSQL{log: log}.inspectSet(ctx, db, schema, set)
 	if err != nil {

@@ -28,37 +28,54 @@ do $$ begin
 	then raise 'idempotency_claim is in a later schema of the search path; replace this file by one that is written with IDEMPOTENCY_SCHEMA'; end if; end $$;
 `
 
-// buildScript returns the content of a migration file with every step that the folder lacks, or ""
-// if it lacks none.
-func buildScript(folder folder, dialect tables.Dialect, schema string, sets []Set) (string, error) {
-	backend := backendFor(dialect, nil)
-	schemaPrefix, preamble := backend.schemaScript(schema)
+// migrationScript is the content of a migration file for a third-party tool.
+type migrationScript struct {
+	dialect tables.Dialect
 
-	var scripts []string
+	// preamble prepares the schema for the steps.
+	preamble string
+
+	steps []string
+}
+
+// buildScript returns a script with every step that the folder lacks.
+func buildScript(folder folder, dialect tables.Dialect, schema string, sets []Set) (migrationScript, error) {
+	generator := generatorFor(dialect)
+	schemaPrefix, preamble := generator.schemaScript(schema)
+
+	var rendered []string
 	for _, set := range sets {
 		steps, err := set.readSteps(dialect)
 		if err != nil {
-			return "", err
+			return migrationScript{}, err
 		}
 		if missing := folder.missingSteps(steps, schemaPrefix); len(missing) > 0 {
-			scripts = append(scripts, backend.stepScripts(set, missing, latestVersion(steps), schemaPrefix)...)
+			rendered = append(rendered, generator.stepScripts(set, missing, latestVersion(steps), schemaPrefix)...)
 		}
 	}
-	if len(scripts) == 0 {
-		return "", nil
-	}
+	return migrationScript{dialect: dialect, preamble: preamble, steps: rendered}, nil
+}
 
-	body := preamble + "\n" + strings.Join(scripts, "\n")
-	if isPostgreSQL(dialect) {
+func (s migrationScript) render() string {
+	body := s.preamble + "\n" + strings.Join(s.steps, "\n")
+	if isPostgreSQL(s.dialect) {
 		// By default, goose splits a file at every line that ends in a semicolon. That would break
 		// the DO blocks once a SQL formatter has put such lines inside them.
 		body = fmt.Sprintf(gooseStatementFormat, body)
 	}
-	return scriptHeader + body, nil
+	return scriptHeader + body
 }
 
-// schemaScript implements [backend].
-func (postgreSQL) schemaScript(schema string) (schemaPrefix, script string) {
+// postgreSQLGenerator is the [generator] for PostgreSQL.
+type postgreSQLGenerator struct{}
+
+// recordVersionSQL implements [generator].
+func (postgreSQLGenerator) recordVersionSQL(_ Set, _, to int) string {
+	return fmt.Sprintf("comment on table {table} is '"+versionComment+"'", to)
+}
+
+// schemaScript implements [generator].
+func (postgreSQLGenerator) schemaScript(schema string) (schemaPrefix, script string) {
 	if schema == "" {
 		return "", hiddenClaimsCheck
 	}
@@ -69,9 +86,9 @@ func (postgreSQL) schemaScript(schema string) (schemaPrefix, script string) {
 	return quoted + ".", fmt.Sprintf(createSchema, tables.Quote("'", quoted), quoted)
 }
 
-// stepScripts implements [backend].
-func (p postgreSQL) stepScripts(set Set, steps []step, finalVersion int, schemaPrefix string) []string {
-	marks := tables.Placeholders{
+// stepScripts implements [generator].
+func (g postgreSQLGenerator) stepScripts(set Set, steps []step, finalVersion int, schemaPrefix string) []string {
+	placeholders := tables.Placeholders{
 		// CREATE INDEX IF NOT EXISTS locks the table before it looks for the index, which would
 		// block every claim. This guard checks the catalog instead.
 		"unlessIndex": "do $$ begin\n" +
@@ -84,20 +101,38 @@ func (p postgreSQL) stepScripts(set Set, steps []step, finalVersion int, schemaP
 
 	var scripts []string
 	for _, step := range steps {
-		scripts = append(scripts, set.renderScript(step.source, marks, schemaPrefix))
+		scripts = append(scripts, set.renderScript(step.source, placeholders, schemaPrefix))
 	}
 
 	// Only the final version is recorded, because an individual step's version may be lower than
 	// the one that the tables already have.
 	if finalVersion > set.impliedVersion() {
-		recordVersion := p.recordVersionSQL(set, 0, finalVersion)
+		recordVersion := g.recordVersionSQL(set, 0, finalVersion)
 		scripts = append(scripts, set.render(recordVersion, schemaPrefix)+";\n")
 	}
 	return scripts
 }
 
-// schemaScript implements [backend].
-func (mySQL) schemaScript(schema string) (schemaPrefix, script string) {
+// mySQLGenerator is the [generator] for MySQL, MariaDB and Vitess.
+type mySQLGenerator struct{}
+
+// recordVersionSQL implements [generator].
+func (mySQLGenerator) recordVersionSQL(set Set, from, to int) string {
+	if !set.isStore() {
+		// Unlike a row in a version table, a comment needs no extra grant and no VSchema entry.
+		return fmt.Sprintf("alter table {table} comment = '"+versionComment+"'", to)
+	}
+	if set.IsSharded {
+		// Without the shard key, vtgate would begin a transaction on every shard, which the session
+		// may forbid.
+		return fmt.Sprintf(
+			"update {schema}idempotency_schema set version = %d where shard_key = '0' and version = %d", to, from)
+	}
+	return fmt.Sprintf("update {schema}idempotency_schema set version = %d where version = %d", to, from)
+}
+
+// schemaScript implements [generator].
+func (mySQLGenerator) schemaScript(schema string) (schemaPrefix, script string) {
 	if schema == "" {
 		return "", ""
 	}
@@ -106,9 +141,9 @@ func (mySQL) schemaScript(schema string) (schemaPrefix, script string) {
 	return quoted + ".", "\ncreate database if not exists " + quoted + ";\n"
 }
 
-// stepScripts implements [backend].
-func (mySQL) stepScripts(set Set, steps []step, _ int, schemaPrefix string) []string {
-	marks := tables.Placeholders{
+// stepScripts implements [generator].
+func (mySQLGenerator) stepScripts(set Set, steps []step, _ int, schemaPrefix string) []string {
+	placeholders := tables.Placeholders{
 		// MySQL supports IF NOT EXISTS for tables, but not for the other changes. This guard turns
 		// such a statement into a string, and executes it only if the store's version is too low to
 		// include it.
@@ -123,25 +158,37 @@ func (mySQL) stepScripts(set Set, steps []step, _ int, schemaPrefix string) []st
 
 	var scripts []string
 	for _, step := range steps {
-		scripts = append(scripts, set.renderScript(step.source+step.recordVersion, marks, schemaPrefix))
+		scripts = append(scripts, set.renderScript(step.source+step.recordVersion, placeholders, schemaPrefix))
 	}
 	return scripts
 }
 
-// schemaScript implements [backend].
-func (sqlite) schemaScript(string) (schemaPrefix, script string) {
+// sqliteGenerator is the [generator] for SQLite.
+type sqliteGenerator struct{}
+
+// recordVersionSQL implements [generator].
+func (sqliteGenerator) recordVersionSQL(set Set, _, to int) string {
+	if set.isStore() {
+		return fmt.Sprintf("insert or ignore into main.idempotency_schema values (%d)", to)
+	}
+	return fmt.Sprintf("drop table if exists {table}_version;\n"+
+		"create table {table}_version as select %d as version", to)
+}
+
+// schemaScript implements [generator].
+func (sqliteGenerator) schemaScript(string) (schemaPrefix, script string) {
 	return "", ""
 }
 
-// stepScripts implements [backend].
-func (sqlite) stepScripts(_ Set, steps []step, _ int, schemaPrefix string) []string {
+// stepScripts implements [generator].
+func (sqliteGenerator) stepScripts(_ Set, steps []step, _ int, schemaPrefix string) []string {
 	return renderStepsAfter(0, steps, schemaPrefix)
 }
 
-// renderScript is like [Set.render], but also fills in a backend's marks. The set's own marks go
-// first, because they can appear inside another mark's argument.
-func (s Set) renderScript(source string, backendMarks tables.Placeholders, schemaPrefix string) string {
-	script := s.marks().Expand(source)
-	script = backendMarks.Expand(script)
+// renderScript is like [Set.render], but also fills in a dialect's placeholders. The set's own
+// placeholders go first, because they can appear inside another placeholder's argument.
+func (s Set) renderScript(source string, forDialect tables.Placeholders, schemaPrefix string) string {
+	script := s.placeholders().Expand(source)
+	script = forDialect.Expand(script)
 	return tables.In(schemaPrefix)(script)
 }

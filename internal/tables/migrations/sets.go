@@ -74,11 +74,11 @@ var validOutboxName = regexp.MustCompile(`^[a-z0-9_]{0,32}$`)
 
 // NamedOutbox returns the set for the outbox with the given name, or [Outbox] if the name is empty.
 func NamedOutbox(name string) (Set, error) {
-	set := Outbox
 	if !validOutboxName.MatchString(name) {
-		return set, fmt.Errorf("%w: invalid name %q; use up to 32 of a-z, 0-9 and _", idempotency.ErrSetup, name)
+		return Set{}, fmt.Errorf("%w: invalid name %q; use up to 32 of a-z, 0-9 and _", idempotency.ErrSetup, name)
 	}
 
+	set := Outbox
 	if name != "" {
 		// The name goes in the middle. As a suffix, a name such as "lease" or "pkey" would collide
 		// with another outbox's lease table or index.
@@ -95,12 +95,12 @@ func (s Set) Probe(schemaPrefix string) string {
 
 // render turns a statement on the set's tables into executable SQL.
 func (s Set) render(statement, schemaPrefix string) string {
-	return tables.In(schemaPrefix)(s.marks().Expand(statement))
+	return tables.In(schemaPrefix)(s.placeholders().Expand(statement))
 }
 
-// marks returns the values of the placeholders that refer to the set. {concurrently} is left empty,
-// so that the SQL can run in a transaction.
-func (s Set) marks() tables.Placeholders {
+// placeholders returns the values of the placeholders that refer to the set. {concurrently} is left
+// empty, so that the SQL can run in a transaction.
+func (s Set) placeholders() tables.Placeholders {
 	return tables.Placeholders{
 		"table":        "{schema}" + s.Table,
 		"name":         s.Table,

@@ -109,49 +109,60 @@ func (sqlite) resolveSchema(context.Context, *sql.DB, Set, string) (string, erro
 	return sqliteSchemaPrefix, nil
 }
 
-// recordVersionSQL implements [backend].
-func (sqlite) recordVersionSQL(set Set, _, to int) string {
-	if set.isStore() {
-		return fmt.Sprintf("insert or ignore into main.idempotency_schema values (%d)", to)
-	}
-	return fmt.Sprintf("drop table if exists {table}_version;\n"+
-		"create table {table}_version as select %d as version", to)
-}
-
 // version implements [backend]. A store whose tables predate idempotency_schema has version 0.
 func (s sqlite) version(ctx context.Context, db queryer, set Set, _ string) (int, error) {
 	if set.isStore() {
-		version, _, err := s.queryInt(ctx, db, "select coalesce(max(version), 0) from main.idempotency_schema")
-		return version, err
+		return s.recordedVersion(ctx, db, "select coalesce(max(version), 0) from main.idempotency_schema")
+	}
+
+	exists, err := s.tablesExist(ctx, db, set)
+	if err != nil {
+		return 0, err
+	}
+	if !exists {
+		return 0, nil
+	}
+
+	query := set.render("select max(version) from {table}_version", sqliteSchemaPrefix)
+	version, err := s.recordedVersion(ctx, db, query)
+	return max(version, set.impliedVersion()), err
+}
+
+func (s sqlite) tablesExist(ctx context.Context, db queryer, set Set) (bool, error) {
+	_, err := s.queryInt(ctx, db, set.Probe(sqliteSchemaPrefix))
+	if isMissingOnSQLite(err) {
+		return false, nil
 	}
 
 	// The probe doesn't have to return a row, since an outbox's lease table is empty while nobody
 	// holds the lease.
-	_, tableExists, err := s.queryInt(ctx, db, set.Probe(sqliteSchemaPrefix))
-	if err != nil {
-		return 0, err
+	if err != nil && !errors.Is(err, sql.ErrNoRows) {
+		return false, err
 	}
-	if !tableExists {
-		return 0, nil
-	}
-
-	version, _, err := s.queryInt(ctx, db, set.render("select max(version) from {table}_version", sqliteSchemaPrefix))
-	return max(version, set.impliedVersion()), err
+	return true, nil
 }
 
-// queryInt selects a single integer, retrying while the database is busy. If the table is missing
-// or there's no row, the value is 0.
-func (sqlite) queryInt(ctx context.Context, db queryer, query string) (value int, tableExists bool, err error) {
-	err = tables.RetryWhileBusy(ctx, func() error {
+// recordedVersion queries a version table. Until a step has created and filled that table, the
+// version is 0.
+func (s sqlite) recordedVersion(ctx context.Context, db queryer, query string) (int, error) {
+	version, err := s.queryInt(ctx, db, query)
+	if isMissingOnSQLite(err) || errors.Is(err, sql.ErrNoRows) {
+		return 0, nil
+	}
+	return version, err
+}
+
+// queryInt selects a single integer, retrying while the database is busy.
+func (sqlite) queryInt(ctx context.Context, db queryer, query string) (int, error) {
+	var value int
+	err := tables.RetryWhileBusy(ctx, func() error {
 		return db.QueryRowContext(ctx, query).Scan(&value)
 	})
+	return value, err
+}
 
-	// SQLite reports a missing table with its generic error code.
-	if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
-		return value, false, nil
-	}
-	if err != nil && !errors.Is(err, sql.ErrNoRows) {
-		return value, false, err
-	}
-	return value, true, nil
+// isMissingOnSQLite reports whether a query found no table. SQLite has only its generic error code
+// for that.
+func isMissingOnSQLite(err error) bool {
+	return drivers.SQLiteCode(err) == sqlstate.SQLiteError
 }

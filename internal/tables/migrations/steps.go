@@ -15,9 +15,9 @@ import (
 // versionComment is the format of a table comment that records a set's version.
 const versionComment = "watermill-idempotency, schema version %d"
 
-// migrateMarks holds the values that [Set.Migrate] gives to the marks that [Write] fills in
-// differently.
-var migrateMarks = tables.Placeholders{
+// migratePlaceholders holds the values that [Set.Migrate] gives to the placeholders that [Write]
+// fills in differently.
+var migratePlaceholders = tables.Placeholders{
 	// If a statement would fail or block on up-to-date tables, its step wraps it in a guard, from
 	// {unlessIndex} or {belowVersion} to {end}. Migrate checks the version before it runs a step,
 	// so its guards are empty.
@@ -41,7 +41,7 @@ type step struct {
 	// version is the set's version once the step has been applied.
 	version int
 
-	// source is the file's content, with none of its marks filled in.
+	// source is the file's content, with none of its placeholders filled in.
 	source string
 
 	// recordVersion is the statement that follows source and records the version. It's empty for
@@ -72,19 +72,15 @@ func (s Set) Steps(dialect tables.Dialect, schemaPrefix string) ([]string, error
 
 // readSteps returns the set's steps, ordered by version.
 func (s Set) readSteps(dialect tables.Dialect) ([]step, error) {
-	dir := s.stepsDir(dialect)
-	entries, err := fs.ReadDir(s.Files, dir)
+	files, err := s.listStepFiles(dialect)
 	if err != nil {
 		return nil, err
 	}
-	slices.SortFunc(entries, func(a, b fs.DirEntry) int {
-		return cmp.Compare(stepVersion(a.Name()), stepVersion(b.Name()))
-	})
 
 	var steps []step
 	var previousVersion int
-	for _, entry := range entries {
-		next, err := s.readStep(dialect, path.Join(dir, entry.Name()), previousVersion)
+	for _, file := range files {
+		next, err := s.readStep(dialect, file, previousVersion)
 		if err != nil {
 			return nil, err
 		}
@@ -94,6 +90,35 @@ func (s Set) readSteps(dialect tables.Dialect) ([]step, error) {
 	return steps, nil
 }
 
+// stepFile locates a step in [Set.Files].
+type stepFile struct {
+	path    string
+	version int
+}
+
+// listStepFiles returns the set's files for a dialect, ordered by version.
+func (s Set) listStepFiles(dialect tables.Dialect) ([]stepFile, error) {
+	dir := s.stepsDir(dialect)
+	entries, err := fs.ReadDir(s.Files, dir)
+	if err != nil {
+		return nil, err
+	}
+
+	var files []stepFile
+	for _, entry := range entries {
+		filePath := path.Join(dir, entry.Name())
+		digits, _, _ := strings.Cut(entry.Name(), "_")
+		version, err := strconv.Atoi(digits)
+		if err != nil {
+			return nil, stepVersionError(filePath)
+		}
+		files = append(files, stepFile{path: filePath, version: version})
+	}
+
+	slices.SortFunc(files, func(a, b stepFile) int { return cmp.Compare(a.version, b.version) })
+	return files, nil
+}
+
 func (s Set) stepsDir(dialect tables.Dialect) string {
 	if s.IsSharded {
 		return path.Join(s.Name, "sharded")
@@ -101,14 +126,13 @@ func (s Set) stepsDir(dialect tables.Dialect) string {
 	return path.Join(s.Name, tables.Choose(dialect, "postgresql", "mysql", "sqlite"))
 }
 
-// readStep reads the file at the given path in s.Files. previousVersion is 0 for the first step.
-func (s Set) readStep(dialect tables.Dialect, name string, previousVersion int) (step, error) {
-	version := stepVersion(path.Base(name))
-	if version <= previousVersion {
-		return step{}, fmt.Errorf("migration %s has no version of its own; begin its name with the next number", name)
+// readStep reads the step that upgrades the set from previousVersion.
+func (s Set) readStep(dialect tables.Dialect, file stepFile, previousVersion int) (step, error) {
+	if file.version <= previousVersion {
+		return step{}, stepVersionError(file.path)
 	}
 
-	content, err := fs.ReadFile(s.Files, name)
+	content, err := fs.ReadFile(s.Files, file.path)
 	if err != nil {
 		return step{}, err
 	}
@@ -119,31 +143,28 @@ func (s Set) readStep(dialect tables.Dialect, name string, previousVersion int) 
 	// This statement is generated so that the author of a step can't forget it.
 	var recordVersion string
 	if previousVersion > 0 {
-		recordVersion = "\n" + backendFor(dialect, nil).recordVersionSQL(s, previousVersion, version) + ";\n"
+		recordVersion = "\n" + generatorFor(dialect).recordVersionSQL(s, previousVersion, file.version) + ";\n"
 	}
 	template := source + recordVersion
 
-	liveMarks := s.marks()
-	liveMarks["concurrently"] = "concurrently "
-	forLiveTables, err := migrateMarks.Fill(liveMarks.Expand(template))
+	livePlaceholders := s.placeholders()
+	livePlaceholders["concurrently"] = "concurrently "
+	forLiveTables, err := migratePlaceholders.Fill(livePlaceholders.Expand(template))
 	if err != nil {
-		return step{}, fmt.Errorf("migration %s: %w", name, err)
+		return step{}, fmt.Errorf("migration %s: %w", file.path, err)
 	}
 
 	return step{
-		version:       version,
+		version:       file.version,
 		source:        source,
 		recordVersion: recordVersion,
 		forLiveTables: forLiveTables,
-		forNewTables:  migrateMarks.Expand(s.marks().Expand(template)),
+		forNewTables:  migratePlaceholders.Expand(s.placeholders().Expand(template)),
 	}, nil
 }
 
-// stepVersion returns the number at the start of a file name, or 0 if there is none.
-func stepVersion(fileName string) int {
-	digits, _, _ := strings.Cut(fileName, "_")
-	version, _ := strconv.Atoi(digits) // readStep rejects version 0.
-	return version
+func stepVersionError(filePath string) error {
+	return fmt.Errorf("migration %s has no version of its own; begin its name with the next number", filePath)
 }
 
 // renderStepsAfter returns executable SQL for each step that is newer than version.

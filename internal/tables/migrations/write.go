@@ -46,12 +46,12 @@ func Write(dir string, dialect tables.Dialect, config tables.Config, sets ...Set
 	if err != nil {
 		return err
 	}
-	if script == "" {
+	if len(script.steps) == 0 {
 		folder.repeatUnfollowedAdvice(config.Log())
 		return nil
 	}
 
-	name, err := folder.addMigration(script)
+	name, err := folder.addMigration(script.render())
 	if err != nil {
 		return err
 	}
