@@ -51,7 +51,7 @@ func (o outbox) qualifiedTable() string {
 	return o.schemaPrefix + o.table
 }
 
-// render fills in the {table} and {zone} marks in one of the [Statements].
+// render fills in the {table} and {zone} placeholders in one of the [Statements].
 func (o outbox) render(statement string) string {
 	zone := "'UTC'"
 	if o.hasLocalTime {

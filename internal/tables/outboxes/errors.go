@@ -16,17 +16,16 @@ const (
 	mySQLColumnDenied         = 1143
 )
 
-// readError returns the error to report for a failed read of the outbox. It returns nil if the
-// failure shows that the table isn't one of the store's outboxes after all.
-func (o outbox) readError(err error) error {
-	if isMissing(err) {
-		return nil
-	}
+// isRuledOutBy reports whether a failed read shows that the table isn't one of the store's outboxes
+// after all.
+func (o outbox) isRuledOutBy(err error) bool {
+	belongsToOtherService := isDenied(err) && !o.isInStoreSchema
+	return isMissing(err) || belongsToOtherService
+}
 
+// readError returns the error to report for a failed read of the outbox.
+func (o outbox) readError(err error) error {
 	if isDenied(err) {
-		if !o.isInStoreSchema {
-			return nil
-		}
 		err = fmt.Errorf("%w; grant SELECT on the table", ErrNoAccess)
 	}
 	return tables.WrapError("read outbox "+o.name(), err)

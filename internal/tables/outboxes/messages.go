@@ -19,6 +19,15 @@ import (
 // that it has to read them again, which is how it notices that one has been discarded.
 const FreshFor = time.Second
 
+// These are special arguments to [Tables.Message].
+const (
+	// FirstMessage is the number that selects whichever message is first in the outbox.
+	FirstMessage = 0
+
+	// NoContent is the size limit that leaves out both the payload and the metadata.
+	NoContent = 0
+)
+
 // Envelope is the stored form of a message. Watermill's forwarder uses the same format.
 type Envelope struct {
 	Topic    string           `json:"destination_topic"`
@@ -55,11 +64,9 @@ type Message struct {
 	IsCut bool
 }
 
-// Message returns the message with the given number from the named outbox, or the first message if
-// number is 0. It returns nil if the message or the outbox doesn't exist.
-//
-// The payload is truncated to maxBytes. If maxBytes is 0, both the payload and the metadata are
-// left out.
+// Message returns the message with the given number from the named outbox, with its payload
+// truncated to maxBytes. It returns nil if the message or the outbox doesn't exist. See also
+// [FirstMessage] and [NoContent].
 func (t *Tables) Message(ctx context.Context, name string, number int64, maxBytes int) (*Message, error) {
 	box, found, err := t.findByName(ctx, name)
 	if err != nil {
@@ -70,7 +77,7 @@ func (t *Tables) Message(ctx context.Context, name string, number int64, maxByte
 	}
 
 	maxNumber := number
-	if number == 0 {
+	if number == FirstMessage {
 		maxNumber = math.MaxInt64
 	}
 
@@ -81,6 +88,9 @@ func (t *Tables) Message(ctx context.Context, name string, number int64, maxByte
 		return row.Scan(&msg.Number, tables.Timestamp{To: &msg.StoredAt}, &stored, &msg.Stamp)
 	})
 	if err != nil {
+		if box.isRuledOutBy(err) {
+			return nil, nil
+		}
 		return nil, box.readError(err)
 	}
 	if msg == nil {
@@ -105,8 +115,11 @@ func (t *Tables) Discard(ctx context.Context, name string, number, stamp int64) 
 		return false, nil
 	}
 
-	firstNumber, err := t.firstNumber(ctx, box)
+	isFirst, err := t.isFirstMessage(ctx, box, number)
 	if err != nil {
+		if box.isRuledOutBy(err) {
+			return false, nil
+		}
 		return false, box.readError(err)
 	}
 
@@ -115,7 +128,8 @@ func (t *Tables) Discard(ctx context.Context, name string, number, stamp int64) 
 		return false, tables.WrapError("discard a message of outbox "+box.name(), err)
 	}
 
-	if existed && number != firstNumber {
+	if existed && !isFirst {
+		// The message is already deleted, so Discard succeeds even if ctx interrupts the wait.
 		wait.Sleep(ctx, FreshFor)
 	}
 	return existed, nil
@@ -138,7 +152,7 @@ func (m *Message) fillFrom(envelope Envelope, maxBytes int) {
 	m.UUID = envelope.UUID
 	m.EventID = envelope.Metadata.Get(idempotency.EventIDMetadata)
 	m.Bytes = int64(len(envelope.Payload))
-	if maxBytes <= 0 {
+	if maxBytes <= NoContent {
 		return
 	}
 
@@ -150,16 +164,19 @@ func (m *Message) fillFrom(envelope Envelope, maxBytes int) {
 	}
 }
 
-// firstNumber returns the number of the outbox's first message, or 0 if the outbox is empty.
-func (t *Tables) firstNumber(ctx context.Context, box outbox) (int64, error) {
+// isFirstMessage reports whether the outbox's first message has the given number.
+func (t *Tables) isFirstMessage(ctx context.Context, box outbox, number int64) (bool, error) {
 	const limit = 1
 
-	var number int64
+	var firstNumber int64
 	err := t.read(ctx, box, t.firstMessages, []any{limit}, func(row *sql.Rows) error {
 		var ignoredTime []byte
-		return row.Scan(&number, &ignoredTime)
+		return row.Scan(&firstNumber, &ignoredTime)
 	})
-	return number, err
+	if err != nil {
+		return false, err
+	}
+	return number == firstNumber, nil
 }
 
 // deleteMessage deletes the message with the given number and stamp, and reports whether there was

@@ -11,7 +11,7 @@ const (
 )
 
 // Statements holds the SQL for one dialect. Outboxes can be created and dropped at any time, so
-// marks such as {table} are filled in on every call.
+// placeholders such as {table} are filled in on every call.
 type Statements struct {
 	// findOutboxes searches the catalog for outbox tables. Its arguments and columns depend on the
 	// dialect.

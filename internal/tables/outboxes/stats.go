@@ -24,37 +24,68 @@ const MaxCounted = 10000
 // If some outboxes can't be read, List returns the rest along with an error that names the failed
 // ones. The error wraps [ErrNoAccess] if missing privileges are the only cause.
 func (t *Tables) List(ctx context.Context) ([]idempotency.OutboxStats, error) {
-	all, err := t.collectStats(ctx)
-	readable := slices.DeleteFunc(all, func(stats idempotency.OutboxStats) bool { return stats.IsUnreadable })
-	return readable, err
+	report, err := t.collectStats(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	readable := slices.DeleteFunc(report.stats, func(stats idempotency.OutboxStats) bool { return stats.IsUnreadable })
+	return readable, report.err()
 }
 
 // ListOutboxes implements [idempotency.OutboxLister]. Unlike [Tables.List], it doesn't treat a
 // missing privilege as an error. An outbox that the role can write to but not read is returned with
 // IsUnreadable set.
 func (t *Tables) ListOutboxes(ctx context.Context) ([]idempotency.OutboxStats, error) {
-	all, err := t.collectStats(ctx)
-	if errors.Is(err, ErrNoAccess) {
-		return all, nil
-	}
-	return all, err
-}
-
-// collectStats reads the statistics of every outbox, carrying on after failures. It reports a
-// missing privilege both through IsUnreadable and in the error, and each caller keeps one of the
-// two.
-func (t *Tables) collectStats(ctx context.Context) ([]idempotency.OutboxStats, error) {
-	boxes, err := t.discover(ctx)
+	report, err := t.collectStats(ctx)
 	if err != nil {
 		return nil, err
 	}
+	if report.otherErr != nil {
+		return report.stats, report.err()
+	}
+	return report.stats, nil
+}
 
-	var all []idempotency.OutboxStats
-	var readErrs []error
+// statsReport holds the outcome of reading every outbox.
+type statsReport struct {
+	stats []idempotency.OutboxStats
+
+	// privilegeErr joins the failures that wrap [ErrNoAccess], and otherErr joins the rest.
+	privilegeErr error
+	otherErr     error
+}
+
+func (r *statsReport) addError(err error) {
+	if errors.Is(err, ErrNoAccess) {
+		r.privilegeErr = errors.Join(r.privilegeErr, err)
+	} else {
+		r.otherErr = errors.Join(r.otherErr, err)
+	}
+}
+
+// err joins all the failures. The result wraps [ErrNoAccess] only if there's no other kind, because
+// callers tolerate ErrNoAccess and would swallow an outage along with it.
+func (r *statsReport) err() error {
+	if r.otherErr != nil && r.privilegeErr != nil {
+		return errors.Join(r.otherErr, errors.New(r.privilegeErr.Error()))
+	}
+	return errors.Join(r.otherErr, r.privilegeErr)
+}
+
+// collectStats reads the statistics of every outbox. It fails only if it can't discover the
+// outboxes, and records any later failure in the report.
+func (t *Tables) collectStats(ctx context.Context) (statsReport, error) {
+	boxes, err := t.discover(ctx)
+	if err != nil {
+		return statsReport{}, err
+	}
+
+	var report statsReport
 	for _, box := range boxes {
 		stats, err := t.readStats(ctx, box)
 		if err == nil {
-			all = append(all, stats)
+			report.stats = append(report.stats, stats)
 			continue
 		}
 
@@ -67,11 +98,13 @@ func (t *Tables) collectStats(ctx context.Context) ([]idempotency.OutboxStats, e
 		// It's normal to have no access to another service's outbox in a shared schema. But if the
 		// role can insert, the outbox is its own and has to be listed.
 		if isDenied(err) && t.mayInsert(ctx, box) {
-			all = append(all, idempotency.OutboxStats{Name: box.name(), IsUnreadable: true})
+			report.stats = append(report.stats, idempotency.OutboxStats{Name: box.name(), IsUnreadable: true})
 		}
-		readErrs = append(readErrs, box.readError(err))
+		if !box.isRuledOutBy(err) {
+			report.addError(box.readError(err))
+		}
 	}
-	return all, joinReadErrors(readErrs)
+	return report, nil
 }
 
 // readStats measures an outbox's backlog from its first [MaxCounted] messages.
@@ -143,23 +176,4 @@ func (t *Tables) mayInsert(ctx context.Context, box outbox) bool {
 		return nil
 	})
 	return hasInsertableColumn
-}
-
-// joinReadErrors is like [errors.Join], except that the result wraps [ErrNoAccess] only if there's no
-// other kind of error. Callers tolerate ErrNoAccess, so they would otherwise swallow an outage along
-// with it.
-func joinReadErrors(errs []error) error {
-	var privilegeErr, otherErr error
-	for _, err := range errs {
-		if errors.Is(err, ErrNoAccess) {
-			privilegeErr = errors.Join(privilegeErr, err)
-		} else {
-			otherErr = errors.Join(otherErr, err)
-		}
-	}
-
-	if otherErr != nil && privilegeErr != nil {
-		privilegeErr = errors.New(privilegeErr.Error())
-	}
-	return errors.Join(otherErr, privilegeErr)
 }

@@ -98,12 +98,16 @@ func (idx index) openShardCursors(ctx context.Context, reader reader, shard *tab
 func (idx index) queryGroups(ctx context.Context, reader reader, shard *tables.Tables, args ...any) ([]*cursor, error) {
 	var cursors []*cursor
 	err := reader.read(ctx, shard, idx.groupsQuery, args, func(rows *sql.Rows) error {
-		opened := &cursor{shard: shard, batchSize: initialBatchSize}
-		if err := rows.Scan(&opened.group, &opened.position.value); err != nil {
+		var group, value string
+		if err := rows.Scan(&group, &value); err != nil {
 			return err
 		}
-		cursors = append(cursors, opened)
-		return idx.parseTime(&opened.position)
+
+		// The group can be searched even if its time doesn't parse, since queries use only the
+		// value.
+		highest, err := idx.parsePosition(value)
+		cursors = append(cursors, &cursor{shard: shard, group: group, position: highest, batchSize: initialBatchSize})
+		return err
 	})
 	return cursors, err
 }
@@ -114,22 +118,25 @@ func (idx index) lowerBound(ctx context.Context, reader reader, cursor *cursor) 
 	bound := position{value: idx.floor}
 	args := []any{cursor.group, cursor.position.value, cursor.batchSize}
 	err := reader.read(ctx, cursor.shard, idx.boundQuery, args, func(rows *sql.Rows) error {
-		if err := rows.Scan(&bound.value); err != nil {
+		var value string
+		err := rows.Scan(&value)
+		if err != nil {
 			return err
 		}
-		return idx.parseTime(&bound)
+		bound, err = idx.parsePosition(value)
+		return err
 	})
 	return bound, err
 }
 
-// parseTime fills in the time of a position that has just been scanned, if the index is ordered by
-// time.
-func (idx index) parseTime(p *position) error {
+// parsePosition converts a value that a query returned into a position.
+func (idx index) parsePosition(value string) (position, error) {
 	if !idx.isByTime {
-		return nil
+		return position{value: value}, nil
 	}
 
 	// PostgreSQL returns the time as a JSON string.
-	p.value = strings.Trim(p.value, `"`)
-	return tables.Timestamp{To: &p.time}.Scan(p.value)
+	parsed := position{value: strings.Trim(value, `"`)}
+	err := tables.Timestamp{To: &parsed.time}.Scan(parsed.value)
+	return parsed, err
 }

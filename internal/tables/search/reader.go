@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -12,6 +13,9 @@ import (
 // timeoutMarginMillis is added to the server's timeout, so that the reader's own deadline has
 // definitely passed by the time the server aborts a query.
 const timeoutMarginMillis = 10
+
+// noServerTimeout turns off the statement timeout on both PostgreSQL and MySQL.
+const noServerTimeout = 0
 
 // beginOnPostgreSQL begins a transaction with a statement timeout in milliseconds. It disables
 // sorting because, with stale statistics, the planner would read and sort the whole group for every
@@ -22,8 +26,9 @@ const beginOnPostgreSQL = "begin read only, isolation level read committed; " +
 // reader runs a search's queries with a server-side timeout. A context deadline isn't enough,
 // because some drivers just close the connection and leave the query running.
 type reader struct {
-	// deadline is when the last query has to finish. It's zero if there's no time limit.
-	deadline time.Time
+	// deadline is when the last query has to finish, provided that hasDeadline is true.
+	deadline    time.Time
+	hasDeadline bool
 }
 
 // newReader returns a reader, along with the context to use for its queries.
@@ -39,7 +44,7 @@ func newReader(ctx context.Context) (context.Context, reader, context.CancelFunc
 	}
 
 	ctx, cancel := context.WithDeadline(ctx, deadline.Add(-reserve/2))
-	return ctx, reader{deadline: deadline.Add(-reserve)}, cancel
+	return ctx, reader{deadline: deadline.Add(-reserve), hasDeadline: true}, cancel
 }
 
 // read runs a query and calls scan for each row. It holds a connection for this query only, so that
@@ -63,7 +68,8 @@ func (r reader) read(
 			return tables.RetryWhileBusy(ctx, runQuery)
 		default:
 			// MySQL's queries take the timeout as their last argument.
-			return t.On(conn).Read(ctx, query, append(args, r.timeoutMillis()), tables.EachRow(scan))
+			argsWithTimeout := slices.Concat(args, []any{r.timeoutMillis()})
+			return t.On(conn).Read(ctx, query, argsWithTimeout, tables.EachRow(scan))
 		}
 	})
 	if err != nil && r.isOutOfTime() {
@@ -73,7 +79,7 @@ func (r reader) read(
 }
 
 func (r reader) isOutOfTime() bool {
-	return !r.deadline.IsZero() && !time.Now().Before(r.deadline)
+	return r.hasDeadline && !time.Now().Before(r.deadline)
 }
 
 // withStatementTimeout calls runQuery in a PostgreSQL transaction, so that the timeout and planner
@@ -90,10 +96,10 @@ func (r reader) withStatementTimeout(ctx context.Context, conn *sql.Conn, runQue
 	return err
 }
 
-// timeoutMillis returns the server-side timeout for a query that starts now, or 0 for no timeout.
+// timeoutMillis returns the server-side timeout for a query that starts now.
 func (r reader) timeoutMillis() int64 {
-	if r.deadline.IsZero() {
-		return 0
+	if !r.hasDeadline {
+		return noServerTimeout
 	}
 	return max(0, time.Until(r.deadline).Milliseconds()) + timeoutMarginMillis
 }

@@ -18,7 +18,7 @@ type Result[T Match] struct {
 	IsComplete bool
 
 	// Since is how far back an incomplete search got: it examined every subscriber's rows from this
-	// time on. It's zero if that time is unknown.
+	// time on. It's zero if the search is complete or that time is unknown.
 	Since time.Time
 }
 

@@ -39,8 +39,11 @@ type Searcher struct {
 // New returns a Searcher for the given tables.
 func New(t *tables.Tables) (*Searcher, error) {
 	build := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)
-	statements, err := tables.Build(t, marks, build)
-	return &Searcher{Statements: statements, tables: t}, err
+	statements, err := tables.Build(t, placeholders, build)
+	if err != nil {
+		return nil, err
+	}
+	return &Searcher{Statements: statements, tables: t}, nil
 }
 
 // Claims returns up to limit claims whose event ID contains text, compared byte for byte. An empty

@@ -48,20 +48,32 @@ func (w indexWalk[T]) run(ctx context.Context, t *tables.Tables) (Result[T], err
 		return Result[T]{}, nil
 	}
 
+	result, err := w.searchGroups(ctx, reader, cursors)
+	if openErr != nil {
+		// Nothing is known about the groups that have no cursor.
+		result.IsComplete = false
+		result.Since = time.Time{}
+	}
+	if err != nil && !reader.isOutOfTime() {
+		return result, errors.Join(openErr, err)
+	}
+	return result, openErr
+}
+
+// searchGroups reads batches until every cursor has finished. If a batch fails, the result says how
+// far the search got.
+func (w indexWalk[T]) searchGroups(ctx context.Context, reader reader, cursors []*cursor) (Result[T], error) {
 	var result Result[T]
 	for len(cursors) > 0 {
 		newest := slices.MaxFunc(cursors, func(a, b *cursor) int { return a.position.time.Compare(b.position.time) })
 
 		if err := w.searchBatch(ctx, reader, newest, &result); err != nil {
-			if w.index.isByTime && openErr == nil {
+			if w.index.isByTime {
 				// The rows at the cursor itself are still unread. No database stores times more
 				// precisely than a microsecond.
 				result.Since = newest.position.time.Add(time.Microsecond)
 			}
-			if reader.isOutOfTime() {
-				return result, openErr
-			}
-			return result, errors.Join(openErr, err)
+			return result, err
 		}
 
 		// Move the cursor to the back so that tied groups take turns, or drop it if it has
@@ -72,8 +84,8 @@ func (w indexWalk[T]) run(ctx context.Context, t *tables.Tables) (Result[T], err
 		}
 	}
 
-	result.IsComplete = openErr == nil
-	return result, openErr
+	result.IsComplete = true
+	return result, nil
 }
 
 // searchBatch adds the matches in the cursor's next batch to result. It advances the cursor only if
