@@ -21,10 +21,10 @@ const BOM = "\xef\xbb\xbf"
 // A CloudEvent's tracing attributes are omitted, as are the members at the ignored paths. A path is
 // a dot-separated list of member names. If it passes through an array, it applies to every element.
 //
-// A payload that isn't JSON or is nested deeper than [MaxDepth] is returned unchanged. So is a bare
-// number, because binary data or a version such as 1.10 can look like one.
+// A payload that isn't JSON or is nested deeper than [MaxDepth] is returned as is, without a copy.
+// So is a bare number, because binary data or a version such as 1.10 can look like one.
 func JSON(payload []byte, ignored ...string) []byte {
-	r := newRewriter(TrimStart(payload), ignored)
+	r := acquireRewriter(TrimStart(payload), ignored)
 	defer r.release()
 
 	if ok := r.rewrite(); !ok {
@@ -36,7 +36,7 @@ func JSON(payload []byte, ignored ...string) []byte {
 // Borrow is like [JSON], but returns a pooled buffer instead of a copy. The result is valid only
 // until the caller calls release.
 func Borrow(payload []byte) (text []byte, release func()) {
-	r := newRewriter(TrimStart(payload), nil)
+	r := acquireRewriter(TrimStart(payload), nil)
 	if ok := r.rewrite(); !ok {
 		return payload, r.release
 	}

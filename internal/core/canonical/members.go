@@ -9,7 +9,7 @@ import (
 // Members splits a JSON object into its members. It returns the same result as calling
 // [json.Unmarshal] with a map, but is several times faster. The values may share memory with text.
 func Members(text []byte) (map[string]json.RawMessage, error) {
-	r := newRewriter(text, nil)
+	r := acquireRewriter(text, nil)
 	defer r.release()
 
 	if members, ok := r.splitObject(); ok {

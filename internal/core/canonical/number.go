@@ -20,6 +20,10 @@ type number struct {
 
 // scanNumber scans a number and replaces it with its canonical form.
 func (r *rewriter) scanNumber(start int) int {
+	if start == invalid {
+		return invalid
+	}
+
 	var num number
 	pos := start
 
@@ -60,10 +64,6 @@ func (r *rewriter) scanDigits(start int) (digits []byte, end int) {
 	end = start
 	for isDigit(r.peek(end)) {
 		end++
-	}
-
-	if end == start {
-		return nil, end // Slicing the input would panic if start is invalid.
 	}
 	return r.in[start:end], end
 }

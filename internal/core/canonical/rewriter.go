@@ -47,8 +47,8 @@ type rewriter struct {
 	ignored []string
 }
 
-// newRewriter takes a rewriter from the pool. The caller must release it.
-func newRewriter(in []byte, ignored []string) *rewriter {
+// acquireRewriter takes a rewriter from the pool. The caller must release it.
+func acquireRewriter(in []byte, ignored []string) *rewriter {
 	r, _ := rewriterPool.Get().(*rewriter) // The pool holds no other type.
 	r.in = in
 	r.ignored = ignored

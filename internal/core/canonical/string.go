@@ -68,15 +68,15 @@ func specialByteMask(word uint64) uint64 {
 // scanEscape replaces an escape sequence, or two that form a surrogate pair, with the canonical
 // form of the character.
 func (r *rewriter) scanEscape(start int) int {
-	char, size := decodeEscape(r.in[start:])
-	if size == 0 {
+	char, size, ok := decodeEscape(r.in[start:])
+	if !ok {
 		return invalid
 	}
 	end := start + size
 
 	if utf16.IsSurrogate(char) {
-		low, lowSize := decodeEscape(r.in[end:])
-		if combined := utf16.DecodeRune(char, low); combined != utf8.RuneError {
+		low, lowSize, hasLow := decodeEscape(r.in[end:])
+		if combined := utf16.DecodeRune(char, low); hasLow && combined != utf8.RuneError {
 			char = combined
 			end += lowSize
 		}
@@ -87,9 +87,9 @@ func (r *rewriter) scanEscape(start int) int {
 	return end
 }
 
-// decodeEscape decodes the escape sequence at the start of text. The size is 0 if there isn't a
+// decodeEscape decodes the escape sequence at the start of text. It returns false if there isn't a
 // valid one.
-func decodeEscape(text []byte) (char rune, size int) {
+func decodeEscape(text []byte) (char rune, size int, ok bool) {
 	const (
 		shortSize   = len(`\n`)
 		unicodeSize = len(`\u0000`)
@@ -101,21 +101,21 @@ func decodeEscape(text []byte) (char rune, size int) {
 	)
 
 	if len(text) < shortSize || text[0] != '\\' {
-		return 0, 0
+		return 0, 0, false
 	}
 	code := text[1]
 	if i := strings.IndexByte(shortCodes, code); i >= 0 {
-		return rune(shortChars[i]), shortSize
+		return rune(shortChars[i]), shortSize, true
 	}
 
 	if len(text) < unicodeSize || code != 'u' {
-		return 0, 0
+		return 0, 0, false
 	}
 	var codeUnit [2]byte
 	if _, err := hex.Decode(codeUnit[:], text[len(`\u`):unicodeSize]); err != nil {
-		return 0, 0
+		return 0, 0, false
 	}
-	return rune(binary.BigEndian.Uint16(codeUnit[:])), unicodeSize
+	return rune(binary.BigEndian.Uint16(codeUnit[:])), unicodeSize, true
 }
 
 // appendChar appends the canonical form of char. A character is escaped only if JSON requires it,

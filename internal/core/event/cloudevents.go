@@ -112,14 +112,15 @@ func mayBeStructured(payload []byte) bool {
 // structuredAttributes reads the named attributes from a JSON payload. It returns none unless the
 // payload is an object with a "specversion" member.
 func structuredAttributes(payload []byte, names []string) (map[string]string, error) {
-	// Only syntax errors are reported. Any other error means that the payload is valid JSON but not
-	// an object, so it has no members.
 	members, err := canonical.Members(payload)
 	var syntaxErr *json.SyntaxError
 	if errors.As(err, &syntaxErr) {
 		return nil, fmt.Errorf("%w: %w", errInvalidJSON, err)
 	}
-	if members["specversion"] == nil {
+
+	// Valid JSON fails to split only if it isn't an object.
+	isCloudEvent := err == nil && members["specversion"] != nil
+	if !isCloudEvent {
 		return nil, nil
 	}
 

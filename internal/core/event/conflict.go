@@ -40,36 +40,47 @@ func (c *Comparison) isConflict(msg *message.Message, received, stored []byte) b
 		return false
 	}
 
-	receivedKind, receivedDigests := parseFingerprint(received)
-	storedKind, storedDigests := parseFingerprint(stored)
-	if len(receivedDigests) == 0 || len(storedDigests) == 0 {
+	receivedParts := parseFingerprint(received)
+	storedParts := parseFingerprint(stored)
+	if receivedParts.isOpaque() || storedParts.isOpaque() {
 		// An opaque fingerprint can be compared only with another of the same kind.
-		return receivedKind == storedKind
+		return receivedParts.kind == storedParts.kind
 	}
 
 	// Older releases always hash the payload exactly as it arrived.
-	receivedDigests = append(receivedDigests, contentDigest(msg, msg.Payload))
-	if anyDigestMatches(receivedDigests, storedDigests) {
+	candidates := receivedParts.digests
+	candidates = append(candidates, contentDigest(msg, msg.Payload))
+	if anyDigestMatches(candidates, storedParts.digests) {
 		return false
 	}
 
-	return !anyDigestMatches(c.cloudEventDigests(msg), storedDigests)
+	return !anyDigestMatches(c.cloudEventDigests(msg), storedParts.digests)
 }
 
-// parseFingerprint splits a non-empty fingerprint into its kind and its short digests. Kinds that
-// don't come from the default comparison are opaque, and have no digests.
-func parseFingerprint(fingerprint []byte) (kind byte, digests [][]byte) {
-	kind = fingerprint[0]
+// fingerprintParts holds a fingerprint's kind and its short digests.
+type fingerprintParts struct {
+	kind    byte
+	digests [][]byte
+}
+
+// parseFingerprint splits a non-empty fingerprint into its parts.
+func parseFingerprint(fingerprint []byte) fingerprintParts {
+	parts := fingerprintParts{kind: fingerprint[0]}
 	body := fingerprint[1:]
 
-	switch kind {
+	switch parts.kind {
 	case kindExact:
-		return kind, [][]byte{shorten(body)}
+		parts.digests = [][]byte{shorten(body)}
 	case kindCanonical:
-		return kind, slices.Collect(slices.Chunk(body, shortDigestSize))
-	default:
-		return kind, nil
+		parts.digests = slices.Collect(slices.Chunk(body, shortDigestSize))
 	}
+	return parts
+}
+
+// isOpaque reports whether the fingerprint has no digests to compare. Only the default comparison
+// produces them.
+func (p fingerprintParts) isOpaque() bool {
+	return len(p.digests) == 0
 }
 
 // anyDigestMatches reports whether any of the candidates, once shortened, is among the stored short

@@ -63,8 +63,11 @@ func unsupportedRecordError(payload []byte) error {
 
 	// An envelope that wasn't recognized lacks required fields, and validate says which ones.
 	for _, candidate := range decodeChangeCandidates(payload) {
-		if candidate.resemblesEnvelope() {
-			return candidate.validate()
+		if !candidate.resemblesEnvelope() {
+			continue
+		}
+		if err := candidate.validate(); err != nil {
+			return err
 		}
 	}
 

@@ -74,10 +74,14 @@ func (c *Comparison) Validate() error {
 // Fingerprint returns a message's fingerprint, or nil if conflict detection is turned off. If the
 // WithFingerprint function fails, Fingerprint returns a fallback fingerprint along with the error.
 func (c *Comparison) Fingerprint(msg *message.Message) ([]byte, error) {
-	if c.Custom != nil {
-		return c.customFingerprint(msg)
+	switch {
+	case c.Custom == nil:
+		return c.defaultFingerprint(msg), nil
+	case *c.Custom == nil:
+		return nil, nil
+	default:
+		return customFingerprint(msg, *c.Custom)
 	}
-	return c.defaultFingerprint(msg), nil
 }
 
 func (c *Comparison) defaultFingerprint(msg *message.Message) []byte {
@@ -105,12 +109,7 @@ func (c *Comparison) defaultFingerprint(msg *message.Message) []byte {
 	return append([]byte{kindExact}, canonicalDigest...)
 }
 
-func (c *Comparison) customFingerprint(msg *message.Message) ([]byte, error) {
-	contentFunc := *c.Custom
-	if contentFunc == nil {
-		return nil, nil
-	}
-
+func customFingerprint(msg *message.Message, contentFunc func(*message.Message) ([]byte, error)) ([]byte, error) {
 	var content []byte
 	err := fault.Guard(func() (err error) {
 		content, err = contentFunc(msg)
@@ -132,7 +131,9 @@ func (c *Comparison) customFingerprint(msg *message.Message) ([]byte, error) {
 // applied.
 func (c *Comparison) applyOptions(msg *message.Message, canonicalPayload []byte) []byte {
 	if c.Protobuf != nil {
-		if encoded, ok := c.Protobuf.reencode(msg); ok {
+		// A payload that can't be converted is compared like any other, since it's up to the
+		// handler to report a malformed one.
+		if encoded, err := c.Protobuf.reencode(msg); err == nil {
 			return canonical.JSON(encoded, c.Ignored...)
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
+var errUnregisteredType = errors.New("the event type was not passed to WithProtobuf")
+
 // Unmarshaler is the subset of a Watermill CQRS marshaler that [ProtobufTypes] needs. It mirrors
 // the root package's EventUnmarshaler.
 type Unmarshaler interface {
@@ -46,25 +48,19 @@ func NewProtobufTypes[M any](unmarshaler Unmarshaler, marshal func(M) ([]byte, e
 	return &ProtobufTypes{unmarshaler: unmarshaler, reencoders: reencoders, err: err}
 }
 
-// reencode returns the deterministic encoding of a message's payload. It returns false if the
-// event's type isn't registered or the payload can't be converted. The error is dropped because
-// it's up to the handler to report a malformed payload.
-func (p *ProtobufTypes) reencode(msg *message.Message) ([]byte, bool) {
-	var (
-		payload      []byte
-		isRegistered bool
-	)
+// reencode returns the deterministic encoding of a message's payload.
+func (p *ProtobufTypes) reencode(msg *message.Message) ([]byte, error) {
+	var payload []byte
 	err := fault.Guard(func() (err error) {
 		convert, ok := p.reencoders[p.unmarshaler.NameFromMessage(msg)]
 		if !ok {
-			return nil
+			return errUnregisteredType
 		}
 
-		isRegistered = true
 		payload, err = convert(msg)
 		return err
 	})
-	return payload, isRegistered && err == nil
+	return payload, err
 }
 
 // reencodersByName validates the arguments to WithProtobuf, and builds a reencoder for each event's

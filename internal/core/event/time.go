@@ -29,27 +29,35 @@ func MetadataTime(name string) TimeFunc {
 // Time implements the root package's EventTime. It tries the CloudEvents time attribute first, then
 // the timestamp embedded in the event ID, and finally the time of a Debezium change.
 func Time(msg *message.Message, eventID string) (time.Time, error) {
-	// Invalid JSON is reported only if the time can't be found anywhere else.
 	attributes, err := cloudEventAttributes(msg, "time")
-	isInvalidJSON := errors.Is(err, errInvalidJSON)
-	if err != nil && !isInvalidJSON {
+	if errors.Is(err, errInvalidJSON) {
+		if inferred, ok := inferTime(msg, eventID); ok {
+			return inferred, nil
+		}
+		return time.Time{}, fmt.Errorf("the event ID contains no time, and %w", err)
+	}
+	if err != nil {
 		return time.Time{}, err
 	}
 
 	if value, ok := attributes["time"]; ok {
 		return parseTimestamp(value)
 	}
-	if embedded, ok := timeFromID(eventID); ok {
-		return embedded, nil
-	}
-	if change, ok := parseChangeEvent(msg.Payload); ok && change.Source.ChangedMillis > 0 {
-		return time.UnixMilli(change.Source.ChangedMillis), nil
-	}
-
-	if isInvalidJSON {
-		return time.Time{}, fmt.Errorf("the event ID contains no time, and %w", err)
+	if inferred, ok := inferTime(msg, eventID); ok {
+		return inferred, nil
 	}
 	return time.Time{}, errors.New("the message has no CloudEvents time, and its event ID contains none")
+}
+
+// inferTime finds the time of an event that has no CloudEvents time attribute.
+func inferTime(msg *message.Message, eventID string) (time.Time, bool) {
+	if embedded, ok := timeFromID(eventID); ok {
+		return embedded, true
+	}
+	if change, ok := parseChangeEvent(msg.Payload); ok && change.Source.ChangedMillis > 0 {
+		return time.UnixMilli(change.Source.ChangedMillis), true
+	}
+	return time.Time{}, false
 }
 
 // timeFromID returns the timestamp embedded in an event ID that's a ULID or a time-based UUID.
