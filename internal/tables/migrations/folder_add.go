@@ -1,6 +1,7 @@
 package migrations
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -46,7 +47,9 @@ func (f folder) addMigration(script string) (string, error) {
 	fileType, isUpFile := strings.CutPrefix(extension, ".up")
 	if isUpFile && slices.ContainsFunc(f.files, file.isDown) {
 		if err := f.writeFile(stem+".down"+fileType, downScript); err != nil {
-			return "", err
+			// If the up migration stayed, the next run would find nothing left to write.
+			removeErr := os.Remove(filepath.Join(f.dir, stem+extension))
+			return "", errors.Join(err, removeErr)
 		}
 	}
 	return stem + extension, nil

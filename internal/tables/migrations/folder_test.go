@@ -236,3 +236,16 @@ func TestMissingOutboxDoesNotOnlyPointAtTheFolder(t *testing.T) {
 
 	require.Regexp(t, "--outbox=NAME.* has applied that file before.* run outbox.Migrate", MissingOutboxError("idempotency_mail_outbox"))
 }
+
+// A leftover up migration would make the next run succeed without writing the down migration.
+func TestFailedDownMigrationLeavesNoUpMigration(t *testing.T) {
+	t.Parallel()
+	f := folderWith(t, map[string]string{"1_a.up.sql": plainFile, "1_a.down.sql": ""})
+	require.NoError(t, os.Mkdir(filepath.Join(f.dir, "2_idempotency.down.sql"), 0o700))
+
+	_, err := f.addMigration(claimsFile)
+
+	require.ErrorContains(t, err, "2_idempotency.down.sql")
+	require.NoFileExists(t, filepath.Join(f.dir, "2_idempotency.up.sql"))
+	require.FileExists(t, filepath.Join(f.dir, "1_a.up.sql"))
+}
