@@ -98,8 +98,8 @@ type instanceConns struct {
 	// closedErr is what every statement returns after a crash.
 	closedErr error
 
-	// unregister removes the instance from its [proxyDriver] at the end of the test. It's separate from
-	// close, because a crashed instance that reconnects has to get closedErr.
+	// unregister removes the instance from its [proxyDriver] at the end of the test. It's separate
+	// from close, because a crashed instance that reconnects has to get closedErr.
 	unregister func()
 
 	// isClosed is atomic because statements read it while close holds mu and waits for them.
