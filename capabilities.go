@@ -87,7 +87,7 @@ func (a *assembler) logMissingCapabilities() {
 	fields := watermill.LogFields{"type": fmt.Sprintf("%T", a.store)}
 
 	if a.retention != nil && a.operator == nil {
-		a.logger.Error(logs.Mistake(label, line), errors.New("WithRetention has no effect"), fields)
+		a.logger.Error(logs.RecordMistake(label, line), errors.New("WithRetention has no effect"), fields)
 		return
 	}
 	a.logger.Info(line, fields)

@@ -175,7 +175,7 @@ func (e *exporter) isCompleteDespite(err error) bool {
 
 	// MySQL also denies access to tables that don't exist, so a service without parking gets this
 	// error too. Such a service is recognized by its groups consisting of failed events.
-	if errors.Is(err, parked.ErrDenied) && e.wroteFailed {
+	if errors.Is(err, parked.ErrMissingOrNoAccess) && e.wroteFailed {
 		return true
 	}
 	return errors.Is(err, errors.ErrUnsupported) && !isParkingForbidden(err)

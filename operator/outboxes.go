@@ -74,7 +74,7 @@ func listOutboxes(ctx context.Context, store Store) (outboxList, error) {
 	var hasForbidden atomic.Bool
 
 	listShard := func(ctx context.Context, db stores.Database) ([]outbox, error) {
-		stats, listErr := db.Outboxes.List(ctx)
+		stats, listErr := db.Outboxes.ListReadable(ctx)
 		if errors.Is(listErr, outboxes.ErrNoAccess) {
 			hasForbidden.Store(true)
 			listErr = nil

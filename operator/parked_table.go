@@ -47,7 +47,7 @@ func ignoreUnsupported(err error) error {
 // isParkingForbidden reports whether err means that there may be parked events that the role can't
 // see. Such errors also match [errors.ErrUnsupported].
 func isParkingForbidden(err error) bool {
-	return errors.Is(err, parked.ErrNoAccess) || errors.Is(err, parked.ErrDenied)
+	return errors.Is(err, parked.ErrNoAccess) || errors.Is(err, parked.ErrMissingOrNoAccess)
 }
 
 // internalTable gives access to the methods that [parking.Table] doesn't export. The caller must

@@ -121,7 +121,11 @@ func (r *sectionReader) readParkingSummary(ctx context.Context, page int) parkin
 	r.missing = append(r.missing, groupReader.missing...)
 	r.reportForbiddenParking()
 
-	return parkingSummary{stats: stats, groups: groups, isDenied: errors.Is(r.lastParkingErr, parked.ErrDenied)}
+	return parkingSummary{
+		stats:    stats,
+		groups:   groups,
+		isDenied: errors.Is(r.lastParkingErr, parked.ErrMissingOrNoAccess),
+	}
 }
 
 func (r *sectionReader) readParkedGroups(ctx context.Context, page int) []parkedGroup {

@@ -167,7 +167,7 @@ func (f *keyedForwarder) logKeyPanic(msg *message.Message, recovered any) {
 	}
 	f.hasLoggedKeyPanic = true
 
-	text := logs.Mistake(logs.OutboxKeyPanic,
+	text := logs.RecordMistake(logs.OutboxKeyPanic,
 		"idempotency: the function of outbox.WithKey panicked, so such messages share one ordering key; repair it")
 	err := fmt.Errorf("message %s: %v\n%s", msg.UUID, recovered, debug.Stack())
 	f.logger.Error(text, err, watermill.LogFields{"table": f.outbox.table})

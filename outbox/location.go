@@ -62,7 +62,7 @@ func (o *Outbox) logIfUnknownLocation(ctx context.Context, loc location, logger 
 		return
 	}
 
-	text := logs.Mistake(logs.OutboxDatabase,
+	text := logs.RecordMistake(logs.OutboxDatabase,
 		"idempotency: outbox stored messages in another database; start a Publisher on that database")
 	logs.To(logger).ErrorContext(ctx, text,
 		"table", o.table, "database", loc.database, "server", loc.server, "err", err)

@@ -93,7 +93,7 @@ func TestOperatorsWithFewPrivileges(t *testing.T) {
 	require.NoError(t, outbox.Migrate(ctx, s.db, outbox.WithSchema(pgtest.Schema(t))))
 	s.exec(t, fmt.Sprintf("grant usage on schema %s to %s; grant select on {table} to %[2]s", s.schema, role))
 
-	all, err := boxes.List(ctx)
+	all, err := boxes.ListReadable(ctx)
 	require.Len(t, all, 1)
 	require.ErrorIs(t, err, outboxes.ErrNoAccess)
 	require.EqualError(t, err, "idempotency: read outbox idempotency_closed_outbox: the role lacks a privilege; grant SELECT on the table")

@@ -61,7 +61,7 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 	if cannotLease {
 		const text = "idempotency: outbox cannot take its lease, so each instance may publish each message; " +
 			"grant UPDATE on the table"
-		cfg.log().ErrorContext(ctx, logs.Mistake(logs.OutboxWithoutLease, text), "table", p.table)
+		cfg.log().ErrorContext(ctx, logs.RecordMistake(logs.OutboxWithoutLease, text), "table", p.table)
 		return postgreSQLUnleased{postgreSQL: p}, nil
 	}
 	return p, nil

@@ -34,7 +34,7 @@ func (r *forwarderRegistry) add(f *forwarder) {
 		const text = "idempotency: outbox has two publishers, and each gets some of its messages; " +
 			"give each an outbox with WithName"
 		err := fmt.Errorf("%w: table %s is forwarded twice", idempotency.ErrSetup, f.outbox.table)
-		f.logger.Error(logs.Mistake(logs.OutboxPublishers, text), err, nil)
+		f.logger.Error(logs.RecordMistake(logs.OutboxPublishers, text), err, nil)
 	}
 }
 

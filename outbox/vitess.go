@@ -115,8 +115,7 @@ func (vitess) begin(ctx context.Context, conn *sql.Conn) error {
 }
 
 func (v vitess) commit(ctx context.Context, conn *sql.Conn) error {
-	const hasChangedIsolation = false
-	v.session.On(conn).Restore(ctx, hasChangedIsolation)
+	v.session.On(conn).RestoreSettings(ctx)
 	return nil
 }
 

@@ -93,7 +93,7 @@ func (c retryContext) Value(key any) any {
 	if isWatermillSQLKey(keyType) {
 		const line = "parking: a retry has no transaction of watermill-sql; " +
 			"use the store's DB() or idempotency.TxFromContext"
-		c.log.throttledError(logs.Mistake(logs.RetryWithoutTx, line), nil)
+		c.log.throttledError(logs.RecordMistake(logs.RetryWithoutTx, line), nil)
 	}
 
 	return c.Context.Value(key)

@@ -31,7 +31,7 @@ func newBackend(ctx context.Context, host *parked.Host, opts []Option) (*backend
 		return nil, err
 	}
 
-	b := &backend{config: cfg, namesInUse: host.Subscribed}
+	b := &backend{config: cfg, namesInUse: host.NamesInUse}
 	optionsErr := cfg.validate()
 
 	if isInMemory(host.Store) {

@@ -39,7 +39,7 @@ func (s *subscription) callKeyFunc(msg *message.Message) string {
 		if r := recover(); r != nil {
 			const line = "parking: the function of WithKey panicked, so the event has the empty ordering key; " +
 				"let it accept every message"
-			s.log.throttledError(logs.Mistake(logs.ParkingKeyPanic, line), fmt.Errorf("%v", r))
+			s.log.throttledError(logs.RecordMistake(logs.ParkingKeyPanic, line), fmt.Errorf("%v", r))
 		}
 	}()
 

@@ -96,7 +96,7 @@ func logOrphanedEvents(ctx context.Context, host *parked.Host) {
 	if hasEvents {
 		const line = "parking: a handler that is left out has parked events, and later events overtake them; " +
 			"protect it again until they are processed, or discard them"
-		host.Logger.Error(logs.Mistake(logs.ParkedAndLeftOut, line), nil, fields)
+		host.Logger.Error(logs.RecordMistake(logs.ParkedAndLeftOut, line), nil, fields)
 	}
 }
 

@@ -85,11 +85,11 @@ func (h *messageHooks) logCoarseOrderingKey() {
 	switch {
 	case key == emptyKeyPlaceholder:
 		reason := errors.New("their ordering key is empty")
-		h.sub.log.throttledError(logs.Mistake(logs.CoarseOrderingKey, line), reason)
+		h.sub.log.throttledError(logs.RecordMistake(logs.CoarseOrderingKey, line), reason)
 
 	case isOrderedByPartition:
 		reason := errors.New("their Kafka records have no ordering key, so all of " + key + " waits")
-		h.sub.log.throttledError(logs.Mistake(logs.CoarseOrderingKey, line), reason)
+		h.sub.log.throttledError(logs.RecordMistake(logs.CoarseOrderingKey, line), reason)
 
 	case h.keyStreak >= suspiciousKeyStreak:
 		// A correct program can have one busy ordering key, so this isn't reported as a mistake,

@@ -193,7 +193,7 @@ func (s *subscription) watchForBypass(ctx context.Context, msg *message.Message,
 
 	if !hooks.hasBegun() && ctx.Err() == nil {
 		const line = "parking: a message cannot be parked, so later events may overtake it"
-		s.log.throttledError(logs.Mistake(logs.CannotPark, line), errBypassed)
+		s.log.throttledError(logs.RecordMistake(logs.CannotPark, line), errBypassed)
 	}
 }
 

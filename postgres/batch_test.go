@@ -15,7 +15,7 @@ import (
 func TestExpectedDuplicatesAreFoundWithoutAnInsert(t *testing.T) {
 	t.Parallel()
 	b := openBeginner(t, &pgtest.Wire{})
-	ctx := transaction.ExpectDuplicates(t.Context())
+	ctx := transaction.WithDuplicatesHint(t.Context())
 	old, _, err := b.ClaimBatch(ctx, []idempotency.Claim{claimOf("2"), claimOf("3")})
 	require.NoError(t, err)
 	require.NoError(t, old.Commit(ctx, nil))
@@ -37,7 +37,7 @@ func TestExpectedDuplicatesDoNotHideAFullPool(t *testing.T) {
 		only, err := b.pool.Acquire(t.Context())
 		require.NoError(t, err)
 		defer only.Release()
-		ctx, cancel := context.WithTimeout(transaction.ExpectDuplicates(t.Context()), time.Minute)
+		ctx, cancel := context.WithTimeout(transaction.WithDuplicatesHint(t.Context()), time.Minute)
 		defer cancel()
 
 		_, _, err = b.ClaimBatch(ctx, []idempotency.Claim{claimOf("1"), claimOf("2")})

@@ -59,7 +59,7 @@ type claimResult struct {
 func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error) {
 	result, err := t.insertOrRead(ctx, c)
 	if err != nil {
-		return claimResult{}, claims.Explain(nil, err)
+		return claimResult{}, claims.WrapInvalidKey(err)
 	}
 	if result.isNew {
 		return result, nil
@@ -75,7 +75,7 @@ func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error
 // claim if the event is a duplicate.
 func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult, error) {
 	// During a replay, Peek looks for the claim without beginning a transaction. It recognizes a
-	// replay by the consecutive duplicates that are reported to Count below.
+	// replay by the consecutive duplicates that are reported to RecordInsert below.
 	record, hasStandbys, err := t.store.claims.Peek(ctx, c.SubscriberID, t.readRecord)
 	if err != nil {
 		return claimResult{}, err
@@ -85,7 +85,7 @@ func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult
 	}
 
 	isDuplicate, err := t.beginAndInsert(ctx, c)
-	t.store.claims.Count(c.SubscriberID, isDuplicate)
+	t.store.claims.RecordInsert(c.SubscriberID, isDuplicate)
 	if err != nil {
 		return claimResult{}, err
 	}
@@ -176,9 +176,8 @@ func (t *tx) readDuplicate(ctx context.Context) (claimResult, error) {
 // confirmDuplicate returns nil once it's safe to ack a duplicate. The original claim must still
 // exist, and must have reached any synchronous standbys, or a failover could lose the event.
 func (t *tx) confirmDuplicate(ctx context.Context, result claimResult) error {
-	// A nil record means that the claim has been purged in the meantime, which is an error.
-	if err := claims.Explain(result.record, nil); err != nil {
-		return err
+	if result.record == nil {
+		return claims.ErrPurged
 	}
 	if !result.hasStandbys {
 		return nil

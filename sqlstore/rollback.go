@@ -52,8 +52,11 @@ func (t *tx) release(ctx context.Context) {
 		t.store.tables.Discard(t.conn.Conn)
 	}
 
-	hasSetLevel := t.Level != sql.LevelDefault
-	t.conn.Restore(ctx, hasSetLevel)
+	if t.Level == sql.LevelDefault {
+		t.conn.RestoreSettings(ctx)
+	} else {
+		t.conn.RestoreSettingsAndLevel(ctx)
+	}
 
 	_ = t.conn.Close() // This fails only if the connection is already closed.
 	t.conn.Conn = nil

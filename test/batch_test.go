@@ -68,7 +68,7 @@ func TestBatch(t *testing.T) {
 	inBubble(t, "LooksForDuplicatesFirstWhileTheyKeepComing", func(t *testing.T) {
 		b, looks := setupBatching(t), make(chan string, 10)
 		b.store.claimBatch = func(ctx context.Context, claims []idempotency.Claim) (idempotency.Tx, []*idempotency.Record, error) {
-			if transaction.ExpectsDuplicates(ctx) {
+			if transaction.HasDuplicatesHint(ctx) {
 				looks <- claims[0].EventID
 			}
 			return b.mem.ClaimBatch(ctx, claims)

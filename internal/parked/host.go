@@ -21,8 +21,8 @@ type Host struct {
 	// IsRunning reports whether a handler in this process has the given subscriber ID.
 	IsRunning func(subscriberID string) bool
 
-	// Subscribed is the set of names under which the router's handlers currently park events.
-	Subscribed *sync.Map
+	// NamesInUse is the set of names under which the router's handlers currently park events.
+	NamesInUse *sync.Map
 
 	// IsLeftOut reports whether the middleware leaves the handler unprotected. Only the zero [Tag]
 	// can find such a host.

@@ -170,10 +170,19 @@ func (p *Parker) Park(
 	return state, err
 }
 
-// End tells package parking that the middleware is returning. See [Hooks.End].
-func (p *Parker) End(isProcessed bool) {
+// EndProcessed tells package parking that the middleware is returning, and that the event needs no
+// further attempt. See [Hooks.End].
+func (p *Parker) EndProcessed() {
 	if p.CanPark() {
-		p.hooks.End(isProcessed)
+		p.hooks.End(true)
+	}
+}
+
+// EndUnprocessed tells package parking that the middleware is returning without having processed
+// the event. See [Hooks.End].
+func (p *Parker) EndUnprocessed() {
+	if p.CanPark() {
+		p.hooks.End(false)
 	}
 }
 

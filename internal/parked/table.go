@@ -27,9 +27,9 @@ var (
 	ErrNoAccess = errors.New("this role may not read the tables idempotency_parked and idempotency_parked_name; " +
 		"grant access")
 
-	// ErrDenied is MySQL's equivalent of ErrNoAccess. MySQL doesn't tell a user without access
-	// whether a table exists.
-	ErrDenied = errors.New("the tables idempotency_parked and idempotency_parked_name are missing " +
+	// ErrMissingOrNoAccess is MySQL's equivalent of ErrNoAccess. MySQL doesn't tell a user without
+	// access whether a table exists.
+	ErrMissingOrNoAccess = errors.New("the tables idempotency_parked and idempotency_parked_name are missing " +
 		"or closed to this user; run parking.Migrate or your migrations, or grant access")
 )
 

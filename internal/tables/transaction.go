@@ -23,7 +23,7 @@ func InTx(ctx context.Context, d Dialect, conn *sql.Conn, do func() error) error
 		}
 
 		// On Vitess, Begin sets the isolation level for the whole session.
-		Conn{Conn: conn, dialect: d}.restoreSettingsAndLevel(ctx)
+		Conn{Conn: conn, dialect: d}.RestoreSettingsAndLevel(ctx)
 	}()
 
 	if err := d.Begin(ctx, conn); err != nil {

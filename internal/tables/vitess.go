@@ -18,8 +18,8 @@ const StreamResults = "set autocommit = 1, workload = 'olap'"
 var ErrClaimLost = errors.New("vtgate has lost the claim, because of a timeout, a restart or resharding")
 
 // Vitess is the dialect for MySQL behind vtgate, the Vitess proxy. Settings there last for the
-// whole session rather than one transaction, so code that changes them must call [Conn.Restore]
-// before it returns the connection to the pool.
+// whole session rather than one transaction, so code that changes them must call
+// [Conn.RestoreSettings] before it returns the connection to the pool.
 type Vitess struct {
 	MySQL
 
@@ -111,28 +111,20 @@ func (c Conn) IsVitess() bool {
 	return ok
 }
 
-// Restore resets a vtgate session to the pool's settings, including the isolation level if
-// hasSetLevel is true. If that fails, it discards the connection. On other databases, it does
-// nothing.
+// RestoreSettings resets a vtgate session to the pool's settings, apart from the isolation level.
+// If that fails, it discards the connection. On other databases, it does nothing.
 //
 // End any transaction first, because turning autocommit back on would commit it.
-func (c Conn) Restore(ctx context.Context, hasSetLevel bool) {
-	if hasSetLevel {
-		c.restoreSettingsAndLevel(ctx)
-	} else {
-		c.restoreSettings(ctx)
-	}
-}
-
-func (c Conn) restoreSettingsAndLevel(ctx context.Context) {
-	if vitess, ok := c.dialect.(Vitess); ok {
-		c.resetOrDiscard(ctx, vitess.Reset+statementSeparator+vitess.ResetLevel)
-	}
-}
-
-func (c Conn) restoreSettings(ctx context.Context) {
+func (c Conn) RestoreSettings(ctx context.Context) {
 	if vitess, ok := c.dialect.(Vitess); ok {
 		c.resetOrDiscard(ctx, vitess.Reset)
+	}
+}
+
+// RestoreSettingsAndLevel is like [Conn.RestoreSettings], but also resets the isolation level.
+func (c Conn) RestoreSettingsAndLevel(ctx context.Context) {
+	if vitess, ok := c.dialect.(Vitess); ok {
+		c.resetOrDiscard(ctx, vitess.Reset+statementSeparator+vitess.ResetLevel)
 	}
 }
 
@@ -149,7 +141,7 @@ func (c Conn) Unlimited(ctx context.Context, do func() error) error {
 		return do()
 	}
 
-	defer c.restoreSettings(ctx)
+	defer c.RestoreSettings(ctx)
 
 	if _, err := c.ExecContext(ctx, StreamResults); err != nil {
 		return err

@@ -38,7 +38,7 @@ func (m *Meter) Outboxes(t *testing.T) {
 	var first *outboxes.Message
 	for _, op := range []Operation{
 		{"List", catalogue + 10_000, func() (err error) {
-			all, err = boxes.List(ctx)
+			all, err = boxes.ListReadable(ctx)
 			return err
 		}},
 		{"Message", catalogue, func() (err error) {

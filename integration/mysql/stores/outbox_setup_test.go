@@ -82,7 +82,7 @@ func TestMySQLOutboxIsClosedToAUser(t *testing.T) {
 	store, err := sqlstore.New(t.Context(), dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1), sqlstore.MySQL(), sqlstore.ForOperators())
 	require.NoError(t, err)
 
-	require.ErrorContains(t, dbtest.ErrorOf(outboxtest.Of(t, store).List(t.Context())), "grant SELECT")
+	require.ErrorContains(t, dbtest.ErrorOf(outboxtest.Of(t, store).ListReadable(t.Context())), "grant SELECT")
 	all, err := store.ListOutboxes(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, []idempotency.OutboxStats{{Name: "idempotency_outbox", IsUnreadable: true}}, all)

@@ -107,7 +107,7 @@ func TestVitessOutbox(t *testing.T) {
 			}
 
 			for i, uuid := range want {
-				all, err := outboxtest.ByName(boxes.List(t.Context()))
+				all, err := outboxtest.ByName(boxes.ListReadable(t.Context()))
 				require.NoError(t, err)
 				require.EqualValues(t, len(want)-i, all[table].Messages)
 				head, err := boxes.Message(t.Context(), table, 0, 0)

@@ -59,7 +59,7 @@ func (r *Runner) claimWithHint(ctx context.Context, h *Handler, members []*Membe
 	}
 
 	if isFirstClaim && h.hadDuplicates.Load() {
-		ctx = transaction.ExpectDuplicates(ctx)
+		ctx = transaction.WithDuplicatesHint(ctx)
 	}
 
 	tx, duplicates, err := r.Store.ClaimBatch(withGates(ctx, members), sortedClaims(members))

@@ -93,7 +93,7 @@ func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {
 // alone, and passes each to the user's handler as a batch of one.
 func (h *Handler) HandleAlone(msg *message.Message) error {
 	ctx := msg.Context()
-	if !inbound.ArrivalOf(msg).HasTriedBatch.Load() {
+	if !inbound.RestoreArrival(msg).HasTriedBatch.Load() {
 		h.logSetupOnce.Do(func() {
 			h.logSetupMistake(ctx)
 		})
@@ -105,7 +105,7 @@ func (h *Handler) HandleAlone(msg *message.Message) error {
 // logSetupMistake explains why a message reached the handler without going through [Runner.Try].
 func (h *Handler) logSetupMistake(ctx context.Context) {
 	if handlerCtx := handlerctx.From(ctx); handlerCtx.IsRunning() {
-		line := logs.Mistake(logs.OneByOne, oneByOnePrefix+"use Install in place of Middleware")
+		line := logs.RecordMistake(logs.OneByOne, oneByOnePrefix+"use Install in place of Middleware")
 		handlerCtx.Logger.Error(line, nil, h.logFields(handlerCtx.Key.SubscriberID))
 		return
 	}
@@ -116,7 +116,7 @@ func (h *Handler) logSetupMistake(ctx context.Context) {
 	}
 
 	const line = "idempotency: the batch handler has no middleware, so it may process an event twice; call Install"
-	logs.To(h.routerLogger).ErrorContext(ctx, logs.Mistake(logs.BatchWithoutMiddleware, line), "handler", h.name)
+	logs.To(h.routerLogger).ErrorContext(ctx, logs.RecordMistake(logs.BatchWithoutMiddleware, line), "handler", h.name)
 }
 
 func (h *Handler) logFields(subscriberID string) watermill.LogFields {

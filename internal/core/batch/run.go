@@ -107,7 +107,7 @@ func (r *Runner) disableBatches(h *Handler, part []*Member, err error) {
 		return
 	}
 
-	line := logs.Mistake(logs.OneByOne, oneByOnePrefix+"the store cannot claim a batch")
+	line := logs.RecordMistake(logs.OneByOne, oneByOnePrefix+"the store cannot claim a batch")
 	r.Logger.Error(line, err, h.logFields(part[0].Claim.SubscriberID))
 }
 

@@ -130,24 +130,19 @@ func (w *work) Prepare([]*message.Message) ([]*message.Message, error) {
 // abortContexts detaches every event's context from the transaction. It has no effect after
 // completeContexts.
 func (w *work) abortContexts() {
-	const hasSucceeded = false
-
 	for i := range w.events {
-		// The batch has already failed, so it needs no other reason to roll back.
-		_ = w.events[i].ctx.End(hasSucceeded)
+		w.events[i].ctx.Abort()
 	}
 }
 
 // completeContexts detaches every event's context after the handler has returned nil. It returns an
 // error if the handler marked any of the contexts for rollback, or nacked a message.
 func (w *work) completeContexts() error {
-	const hasSucceeded = true
-
 	var firstErr error
 	for i := range w.events {
 		e := &w.events[i]
 
-		cause := e.ctx.End(hasSucceeded)
+		cause := e.ctx.Complete()
 		if firstErr != nil {
 			continue
 		}

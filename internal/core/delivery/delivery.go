@@ -84,7 +84,10 @@ func (d *delivery) identify() error {
 		return nil
 	}
 
-	d.claim.EventID, d.plainID, err = d.Events.ID(d.msg)
+	// The ID is kept even if there's an error, so that a refused event can still be identified.
+	id, err := d.Events.ID(d.msg)
+	d.claim.EventID = id.Stored
+	d.plainID = id.Plain
 	if err != nil {
 		return err
 	}
@@ -177,9 +180,8 @@ func (d *delivery) finish(outcome event.Outcome, messages []*message.Message) at
 	}
 
 	// A success ends any outage that no message is still waiting for, except the publisher's.
-	const isPublished = false
 	d.watch.StopWaiting()
-	d.Outages.CloseRecovered(isPublished)
+	d.Outages.RecordProcessed()
 
 	d.result.Outcome = outcome
 	d.result.Produced = len(messages)

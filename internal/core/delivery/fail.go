@@ -14,7 +14,7 @@ import (
 // fail ends the delivery with an error, which it returns for the outer middleware. A dead-letter
 // queue takes the message if there is one, and otherwise the broker redelivers it.
 func (d *delivery) fail(kind fault.Kind, err error) error {
-	redeliveries, _ := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg)
+	redeliveries, _ := d.Redeliveries.RecordFailure(d.claim.Key, d.arrival.Msg)
 	d.logFailure(err, redeliveries)
 
 	d.result.MayExit = func() bool {
@@ -101,5 +101,5 @@ func redeliveryHint(err error) string {
 func (d *delivery) logLost(err error) {
 	const line = "idempotency: event lost, because its message was acked before it was processed; " +
 		"remove middleware.InstantAck"
-	d.Logger.Error(logs.Mistake(logs.LostByEarlyAck, line), err, d.Info().Fields())
+	d.Logger.Error(logs.RecordMistake(logs.LostByEarlyAck, line), err, d.Info().Fields())
 }

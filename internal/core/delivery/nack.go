@@ -41,7 +41,7 @@ func (d *delivery) nack(err error) {
 // event that has been going back and forth for too long.
 func (d *delivery) expectRedelivery(err error) {
 	isPaused := d.arrival.Pause.IsPaused()
-	_, becameStuck := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg)
+	_, becameStuck := d.Redeliveries.RecordFailure(d.claim.Key, d.arrival.Msg)
 
 	// The time that an event spends paused is no sign that it's stuck.
 	if isPaused {

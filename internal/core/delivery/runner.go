@@ -57,8 +57,8 @@ func (r *Runner) Deliver(
 	next message.HandlerFunc,
 ) ([]*message.Message, error) {
 	// Count the delivery as in flight, so that a shutdown waits for any messages it returns.
-	r.Produced.Expect(arrival, 1)
-	defer r.Produced.Expect(arrival, -1)
+	r.Produced.BeginDelivery(arrival)
+	defer r.Produced.EndDelivery(arrival)
 
 	// Watermill's Forwarder and Requeuer have to pass on every copy of a message.
 	handlerName := message.HandlerNameFromCtx(msg.Context())
@@ -95,7 +95,7 @@ func (r *Runner) Deliver(
 	// A tombstone needs no handling, but parking has to be told that it was processed, or it would
 	// report that the message bypassed the middleware.
 	if r.Events.IsTombstone(msg) {
-		d.parker.End(true)
+		d.parker.EndProcessed()
 		return nil, nil
 	}
 
@@ -116,8 +116,8 @@ func (d *delivery) isClaimedBy(outer *handlerctx.Context) bool {
 // eventID returns the message's event ID for comparisons. It ignores errors, which are reported
 // once an attempt identifies the event.
 func (d *delivery) eventID() string {
-	id, _, _ := d.Events.ID(d.msg)
-	return id
+	id, _ := d.Events.ID(d.msg)
+	return id.Stored
 }
 
 // process runs the attempts, and nacks the message if the handler calls runtime.Goexit. The router

@@ -110,8 +110,11 @@ func (d *delivery) isInsideHandler() bool {
 func (d *delivery) tearDown() {
 	d.closeCalls()
 
-	isProcessed := d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate
-	d.parker.End(isProcessed)
+	if d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate {
+		d.parker.EndProcessed()
+	} else {
+		d.parker.EndUnprocessed()
+	}
 
 	// Delivered starts the recovery of unpublished messages. It comes last because this may be a
 	// redelivery of the very event that left those messages behind.

@@ -44,9 +44,11 @@ const shortDigestSize = 24
 // By default, the content is the event's type, source and payload. The UUID, topic and other
 // metadata are excluded because brokers, retries and replays change them.
 type Comparison struct {
-	// Custom points to the function passed to WithFingerprint. A nil pointer selects the default
-	// comparison, whereas a pointer to a nil function turns off conflict detection.
-	Custom *func(msg *message.Message) ([]byte, error)
+	// Custom is the function passed to WithFingerprint, if any. It replaces the default comparison.
+	Custom func(msg *message.Message) ([]byte, error)
+
+	// IsDisabled reports whether WithFingerprint(nil) has turned off conflict detection.
+	IsDisabled bool
 
 	// Ignored lists the JSON paths passed to WithIgnoredFields.
 	Ignored []string
@@ -57,8 +59,10 @@ type Comparison struct {
 
 // Validate checks the options and reports all their problems in one error.
 func (c *Comparison) Validate() error {
+	usesDefault := c.Custom == nil && !c.IsDisabled
+
 	var errs []error
-	if c.Custom != nil && (len(c.Ignored) > 0 || c.Protobuf != nil) {
+	if !usesDefault && (len(c.Ignored) > 0 || c.Protobuf != nil) {
 		errs = append(errs, errors.New("WithIgnoredFields and WithProtobuf have no effect with WithFingerprint; "+
 			"remove it or them"))
 	}
@@ -74,14 +78,13 @@ func (c *Comparison) Validate() error {
 // Fingerprint returns a message's fingerprint, or nil if conflict detection is turned off. If the
 // WithFingerprint function fails, Fingerprint returns a fallback fingerprint along with the error.
 func (c *Comparison) Fingerprint(msg *message.Message) ([]byte, error) {
-	switch {
-	case c.Custom == nil:
-		return c.defaultFingerprint(msg), nil
-	case *c.Custom == nil:
+	if c.IsDisabled {
 		return nil, nil
-	default:
-		return customFingerprint(msg, *c.Custom)
 	}
+	if c.Custom != nil {
+		return customFingerprint(msg, c.Custom)
+	}
+	return c.defaultFingerprint(msg), nil
 }
 
 func (c *Comparison) defaultFingerprint(msg *message.Message) []byte {

@@ -41,18 +41,26 @@ type Reader struct {
 	HappenedAt TimeFunc
 }
 
-// ID returns a message's event ID in two forms. The plain ID is what the key function returned, and
-// the stored ID also includes the shard suffix, if there is one.
+// ID holds the two forms of an event ID. They're equal unless the store is sharded.
+type ID struct {
+	// Plain is what the key function returned.
+	Plain string
+
+	// Stored is Plain followed by the shard suffix, if there is one.
+	Stored string
+}
+
+// ID returns a message's event ID.
 //
 // If only the shard key can't be determined, ID returns both forms along with the error, so that
 // the refused event can still be identified.
-func (r *Reader) ID(msg *message.Message) (stored, plain string, err error) {
-	plain, err = extractID(r.Key, msg)
+func (r *Reader) ID(msg *message.Message) (ID, error) {
+	plain, err := extractID(r.Key, msg)
 	if err != nil {
-		return "", "", r.addDebeziumHint(msg, err)
+		return ID{}, r.addDebeziumHint(msg, err)
 	}
 	if r.ShardSuffix == nil {
-		return plain, plain, nil
+		return ID{Plain: plain, Stored: plain}, nil
 	}
 
 	var suffix string
@@ -61,9 +69,9 @@ func (r *Reader) ID(msg *message.Message) (stored, plain string, err error) {
 		return err
 	})
 	if err != nil {
-		return plain + emptyShardSuffix, plain, fmt.Errorf("%w: %w", fault.ErrShardKey, err)
+		return ID{Plain: plain, Stored: plain + emptyShardSuffix}, fmt.Errorf("%w: %w", fault.ErrShardKey, err)
 	}
-	return plain + suffix, plain, nil
+	return ID{Plain: plain, Stored: plain + suffix}, nil
 }
 
 // Fingerprint is like [Comparison.Fingerprint], but returns the same constant for all Debezium

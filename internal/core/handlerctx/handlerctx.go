@@ -107,14 +107,16 @@ func (c *Context) Run(handler func() error) (rollbackCause, err error) {
 	return c.end(stateSucceeded), nil
 }
 
-// End records that the handler has returned, after which c refuses access to the transaction. It
-// returns the cause that the transaction was marked for rollback with, if any. End may be called
-// more than once.
-func (c *Context) End(hasSucceeded bool) (rollbackCause error) {
-	if hasSucceeded {
-		return c.end(stateSucceeded)
-	}
-	return c.end(stateFailed)
+// Complete records that the handler has succeeded, after which c refuses access to the transaction.
+// It returns the cause that the transaction was marked for rollback with, if any.
+func (c *Context) Complete() (rollbackCause error) {
+	return c.end(stateSucceeded)
+}
+
+// Abort records that the handler has failed, after which c refuses access to the transaction. It
+// has no effect after [Context.Complete].
+func (c *Context) Abort() {
+	_ = c.end(stateFailed) // A failed handler needs no other reason to roll back.
 }
 
 // end moves c to the given state, unless the handler has already succeeded.

@@ -83,12 +83,12 @@ func (c *Context) NoteRepublished(topic string, messages []*message.Message) {
 	for _, msg := range messages {
 		// Copying drops the context, where a key function could find the consumed record's
 		// position.
-		id, _, err := c.Events.ID(msg.Copy())
+		id, err := c.Events.ID(msg.Copy())
 		if err != nil {
 			continue
 		}
-		if id == c.Key.EventID || slices.Contains(c.BatchIDs, id) {
-			ownIDs = append(ownIDs, id)
+		if id.Stored == c.Key.EventID || slices.Contains(c.BatchIDs, id.Stored) {
+			ownIDs = append(ownIDs, id.Stored)
 		}
 	}
 
@@ -119,7 +119,7 @@ func (c *Context) LogMistakes() {
 
 	for _, m := range mistakes {
 		line := fmt.Sprintf("idempotency: %s; %s", m.label, m.advice)
-		c.Logger.Error(logs.Mistake(m.label, line), m.cause, c.Fields())
+		c.Logger.Error(logs.RecordMistake(m.label, line), m.cause, c.Fields())
 	}
 }
 

@@ -107,10 +107,10 @@ func Receive(ctx context.Context, subscription Subscription, shutdown Shutdown, 
 	msg.SetContext(a.outerCtx) //nolint:contextcheck // The message has its own context.
 }
 
-// ArrivalOf returns the arrival that [Receive] recorded for msg, or a new one if there is none. It
-// also restores the context that [Arrival.PrepareDeadLetter] replaced, so call it before reading
-// the message's context.
-func ArrivalOf(msg *message.Message) *Arrival {
+// RestoreArrival returns the arrival that [Receive] recorded for msg, or a new one if there is
+// none. It also restores the context that [Arrival.PrepareDeadLetter] replaced, so call it before
+// reading the message's context.
+func RestoreArrival(msg *message.Message) *Arrival {
 	if replaced, ok := msg.Context().(deadLetterContext); ok {
 		msg.SetContext(replaced.original)
 	}

@@ -68,7 +68,7 @@ func (a *Arrival) detachContext(msg *message.Message) {
 }
 
 // deadLetterContext is a failed message's context with the cancellation removed. If an outer Retry
-// calls again, [ArrivalOf] puts the original back.
+// calls again, [RestoreArrival] puts the original back.
 type deadLetterContext struct {
 	context.Context //nolint:containedctx // It is a context itself.
 

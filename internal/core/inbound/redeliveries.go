@@ -38,10 +38,10 @@ type redelivery struct {
 	spent int
 }
 
-// Count records a failed delivery. It returns how many times the event has been redelivered.
-// gotStuck is true once per series, when the event has been coming back for longer than
-// [limits.NoProgress].
-func (r *Redeliveries) Count(key event.Key, msg *message.Message) (times int, gotStuck bool) {
+// RecordFailure records a failed delivery. It returns how many times the event has been
+// redelivered. gotStuck is true once per series, when the event has been coming back for longer
+// than [limits.NoProgress].
+func (r *Redeliveries) RecordFailure(key event.Key, msg *message.Message) (times int, gotStuck bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -75,7 +75,7 @@ func (r *Redeliveries) Count(key event.Key, msg *message.Message) (times int, go
 }
 
 // SpendRetry records that the broker took a message back while it was being retried. Call it after
-// [Redeliveries.Count].
+// [Redeliveries.RecordFailure].
 //
 // If every redelivery got a full set of retries, an event whose retries take longer than the
 // broker's ack deadline would never reach a dead-letter queue.

@@ -110,7 +110,7 @@ func New(config Config) *Installer {
 func (i *Installer) Install(router *message.Router, handlers ...string) {
 	if router.IsRunning() {
 		const line = "idempotency: Install has no effect after router.Run; call it before"
-		i.Logger.Error(logs.Mistake(logs.LateInstall, line), nil, nil)
+		i.Logger.Error(logs.RecordMistake(logs.LateInstall, line), nil, nil)
 		return
 	}
 

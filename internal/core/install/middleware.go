@@ -54,7 +54,7 @@ func (i *Installer) protect(runner *delivery.Runner, next message.HandlerFunc) m
 			stacks.GrowForTransaction()
 		}
 
-		arrival := inbound.ArrivalOf(msg)
+		arrival := inbound.RestoreArrival(msg)
 		return runner.Deliver(msg, arrival, i.subscriptionOf(arrival), next)
 	}
 }

@@ -84,7 +84,7 @@ func (in *installation) newHost(defaultID string) *parked.Host {
 		Logger:     in.installer.Logger,
 		DefaultID:  defaultID,
 		IsRunning:  in.installer.IsRunning,
-		Subscribed: &in.parkingIDs,
+		NamesInUse: &in.parkingIDs,
 	}
 }
 

@@ -125,7 +125,7 @@ func (in *installation) logUnknownIsolatedIDs() {
 			continue
 		}
 
-		installer.Logger.Error(logs.Mistake(logs.UnknownIsolatedID, line),
+		installer.Logger.Error(logs.RecordMistake(logs.UnknownIsolatedID, line),
 			fmt.Errorf("the handlers have the IDs %q", slices.Sorted(in.handlers.ids)), fields)
 	}
 }

@@ -153,7 +153,7 @@ func (s *subscription) logCannotPause(topic string) {
 	const line = "idempotency: WithPause cannot find a handler, which therefore ignores pauses; " +
 		"add plugins that wrap subscribers before Install, and use a Watermill from docs/versions.md"
 	fields := watermill.LogFields{"topic": topic}
-	s.installation.installer.Logger.Error(logs.Mistake(logs.CannotPause, line), nil, fields)
+	s.installation.installer.Logger.Error(logs.RecordMistake(logs.CannotPause, line), nil, fields)
 }
 
 // subscribeInner subscribes to the wrapped subscriber. The library's own subscribers may be hidden

@@ -2,7 +2,7 @@
 // Those packages write to a [slog.Logger] because it has a warning level, which Watermill's loggers
 // lack.
 //
-// The package also remembers which wiring mistakes have been logged. See [Mistake].
+// The package also remembers which wiring mistakes have been logged. See [RecordMistake].
 package logs
 
 import (

@@ -14,12 +14,12 @@ var mistakes struct {
 	labels []string
 }
 
-// Mistake records a wiring mistake, and returns line unchanged for the caller to log. Include the
-// label in the line, because users search the log for it.
+// RecordMistake records a wiring mistake, and returns line unchanged for the caller to log. Include
+// the label in the line, because users search the log for it.
 //
-// A recorded mistake keeps an alert firing until the process exits, so don't use Mistake for
+// A recorded mistake keeps an alert firing until the process exits, so don't use RecordMistake for
 // temporary problems or for anything that's common in correct programs.
-func Mistake(label Label, line string) string {
+func RecordMistake(label Label, line string) string {
 	mistakes.mu.Lock()
 	defer mistakes.mu.Unlock()
 
@@ -34,10 +34,10 @@ func Mistake(label Label, line string) string {
 // takes the text up to the first semicolon as the label.
 func MistakeOfSubscriber(text string) string {
 	label, _, _ := strings.Cut(strings.TrimPrefix(text, "idempotency: "), ";")
-	return Mistake(Label(label), text)
+	return RecordMistake(Label(label), text)
 }
 
-// Mistakes returns the labels that [Mistake] has recorded, in sorted order.
+// Mistakes returns the labels that [RecordMistake] has recorded, in sorted order.
 func Mistakes() []string {
 	mistakes.mu.Lock()
 	defer mistakes.mu.Unlock()

@@ -68,7 +68,7 @@ func TestLabelDoesNotDependOnTheLine(t *testing.T) {
 	t.Parallel()
 	const line = "idempotency: other words; other advice"
 
-	require.Equal(t, line, logs.Mistake(logs.LateInstall, line))
+	require.Equal(t, line, logs.RecordMistake(logs.LateInstall, line))
 
 	require.Equal(t, []string{string(logs.LateInstall)}, logs.Mistakes())
 }

@@ -82,7 +82,7 @@ func (t *Tracker) backOffOrGiveUp(ctx context.Context, from Source) error {
 	}
 
 	// Without Install, we don't see the publisher's errors and can only count redeliveries.
-	times, _ := t.Redeliveries.Count(from.Key, from.Arrival.Msg)
+	times, _ := t.Redeliveries.RecordFailure(from.Key, from.Arrival.Msg)
 	if times > 0 && times%limits.ManyRedeliveries == 0 {
 		return fmt.Errorf("%w: the event came back %d times; see the publisher's errors", fault.ErrUnpublishable, times)
 	}

@@ -48,10 +48,15 @@ func (t *Tracker) deletePublishedBy(deadline time.Time) (isPublishing bool, err 
 	return t.deletePublished(ctx)
 }
 
-// Expect counts the deliveries that may still return messages, so that [Tracker.Flush] can wait for
-// them. Call it with 1 when a message enters the middleware, and with -1 when it leaves.
-func (t *Tracker) Expect(arrival *inbound.Arrival, delta int) {
-	t.deliveries.add(arrival.Closing, delta)
+// BeginDelivery records that a message has entered the middleware. Its handler may return messages,
+// so [Tracker.Flush] waits for the matching call to [Tracker.EndDelivery].
+func (t *Tracker) BeginDelivery(arrival *inbound.Arrival) {
+	t.deliveries.add(arrival.Closing, 1)
+}
+
+// EndDelivery records that a message has left the middleware.
+func (t *Tracker) EndDelivery(arrival *inbound.Arrival) {
+	t.deliveries.add(arrival.Closing, -1)
 }
 
 // deliveries counts the messages that are inside the middleware.

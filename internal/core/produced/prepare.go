@@ -93,10 +93,10 @@ func (t *Tracker) checkNotOwnEvent(from Source, topic string, msg *message.Messa
 	}
 
 	// Only a matching ID matters here. A missing or invalid one is reported when msg is consumed.
-	id, _, _ := t.Events.ID(msg)
-	if id == from.EventID {
+	id, _ := t.Events.ID(msg)
+	if id.Stored == from.EventID {
 		return fmt.Errorf("handler returned its own event %q to its own topic, "+
-			"where it would be skipped as a duplicate; give the message a new ID", id)
+			"where it would be skipped as a duplicate; give the message a new ID", id.Stored)
 	}
 	return nil
 }

@@ -48,8 +48,7 @@ func (t *Tracker) Publish(publisher message.Publisher, topic string, messages []
 	}
 	result = statusPublished
 
-	const isPublished = true
-	from.Watch.Outages.CloseRecovered(isPublished)
+	from.Watch.Outages.RecordPublished()
 	return nil
 }
 

@@ -65,10 +65,24 @@ func (o *Outages) Leave(reason fault.Reason) {
 	o.open[reason].waiting--
 }
 
-// CloseRecovered is called after a success, and ends the outages that have no waiting messages
-// left. A successful publish (isPublished) can only end a publisher outage, and a processed event
-// can only end the other kinds.
-func (o *Outages) CloseRecovered(isPublished bool) {
+// RecordProcessed is called after an event has been processed. It ends the outages that have no
+// waiting messages left, except for a publisher outage, which only a successful publish can end.
+func (o *Outages) RecordProcessed() {
+	o.closeRecovered(func(reason fault.Reason) bool {
+		return reason != fault.ReasonPublisher
+	})
+}
+
+// RecordPublished is called after a successful publish. It ends a publisher outage that has no
+// waiting messages left.
+func (o *Outages) RecordPublished() {
+	o.closeRecovered(func(reason fault.Reason) bool {
+		return reason == fault.ReasonPublisher
+	})
+}
+
+// closeRecovered ends the outages that hasRecovered selects, unless messages still wait for them.
+func (o *Outages) closeRecovered(hasRecovered func(fault.Reason) bool) {
 	if !o.isAnyOpen.Load() {
 		return
 	}
@@ -77,8 +91,7 @@ func (o *Outages) CloseRecovered(isPublished bool) {
 	defer o.mu.Unlock()
 
 	for reason, current := range o.open {
-		isPublisherOutage := reason == fault.ReasonPublisher
-		if current.waiting != 0 || isPublisherOutage != isPublished {
+		if current.waiting != 0 || !hasRecovered(reason) {
 			continue
 		}
 

@@ -95,7 +95,8 @@ func (w *Watch) logIfSelfWaiting(ctx context.Context, tx SelfWaiter) (hasLogged 
 		return false
 	}
 
-	w.Outages.Logger.Error(logs.Mistake(logs.SelfWait, "idempotency: handler waits for itself"), err, w.logFields())
+	line := logs.RecordMistake(logs.SelfWait, "idempotency: handler waits for itself")
+	w.Outages.Logger.Error(line, err, w.logFields())
 	return true
 }
 

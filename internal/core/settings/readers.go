@@ -92,5 +92,5 @@ func (r *reader) logCompetitor(other *reader) {
 	line := string(label) + "; if they do the same work, keep only one; " +
 		"otherwise, give the newer one its own consumer group or queue, as docs/guides/handlers.md#add-a-handler shows"
 	reason := fmt.Errorf("handlers %q and %q both read %s", r.Name, other.Name, r.source.Name)
-	r.log(logs.Mistake(label, line), reason)
+	r.log(logs.RecordMistake(label, line), reason)
 }

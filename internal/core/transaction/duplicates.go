@@ -9,13 +9,13 @@ import (
 // because the public ClaimBatch method, which users can wrap, has no parameter for it.
 type duplicatesKey struct{}
 
-// ExpectDuplicates returns a context that asks the store to look for a batch's existing claims
+// WithDuplicatesHint returns a context that asks the store to look for a batch's existing claims
 // before it tries to insert them.
-func ExpectDuplicates(ctx context.Context) context.Context {
+func WithDuplicatesHint(ctx context.Context) context.Context {
 	return context.WithValue(ctx, duplicatesKey{}, true)
 }
 
-// ExpectsDuplicates reports whether ctx comes from [ExpectDuplicates].
-func ExpectsDuplicates(ctx context.Context) bool {
+// HasDuplicatesHint reports whether ctx comes from [WithDuplicatesHint].
+func HasDuplicatesHint(ctx context.Context) bool {
 	return ctx.Value(duplicatesKey{}) != nil
 }

@@ -17,7 +17,7 @@ func (l *Listener) EarlyAck(info event.Info) {
 	l.earlyAckOnce.Do(func() {
 		const line = "idempotency: message acked before its transaction committed; " +
 			"remove middleware.InstantAck and let only the router ack"
-		l.Logger.Error(logs.Mistake(logs.EarlyAck, line), nil, info.Fields())
+		l.Logger.Error(logs.RecordMistake(logs.EarlyAck, line), nil, info.Fields())
 	})
 }
 

@@ -25,7 +25,7 @@ func (l *Listener) checkEventID(info event.Info, msg *message.Message, plainID s
 
 	wasLogged := subscriber.hasLoggedID.Swap(true)
 	if !wasLogged {
-		l.Logger.Error(logs.Mistake(warning.label, warning.line), nil, info.Fields())
+		l.Logger.Error(logs.RecordMistake(warning.label, warning.line), nil, info.Fields())
 	}
 }
 

@@ -137,7 +137,7 @@ func (w *writeState) recordMiss(miss handlerctx.Miss) (shouldLog bool) {
 func (l *Listener) logMiss(miss handlerctx.Miss, location string, fields watermill.LogFields) {
 	warning := missWarnings[miss]
 	fields = fields.Add(watermill.LogFields{"statement_at": location})
-	l.Logger.Error(logs.Mistake(warning.label, warning.line), warning.cause, fields)
+	l.Logger.Error(logs.RecordMistake(warning.label, warning.line), warning.cause, fields)
 }
 
 // checkOuterTx warns if other middleware has opened a transaction around ours. It has to run before
@@ -155,7 +155,7 @@ func (l *Listener) checkOuterTx(ctx context.Context, info event.Info) {
 		const line = "idempotency: other middleware has a transaction open that commits after the claim, " +
 			"so a crash can lose the event; " +
 			"remove that middleware, or wrap the handler's function in it as docs/guides/one-transaction.md shows"
-		l.Logger.Error(logs.Mistake(logs.OuterTx, line), errUnprotected, info.Fields())
+		l.Logger.Error(logs.RecordMistake(logs.OuterTx, line), errUnprotected, info.Fields())
 	}
 }
 
@@ -198,5 +198,5 @@ func (l *Listener) logUnusedTx(result event.Result) {
 	}
 
 	const line = "idempotency: no handler has used the event's transaction yet; " + advice
-	l.Logger.Error(logs.Mistake(logs.UnusedTx, line), errUnprotected, fields)
+	l.Logger.Error(logs.RecordMistake(logs.UnusedTx, line), errUnprotected, fields)
 }

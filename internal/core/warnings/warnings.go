@@ -106,7 +106,7 @@ func (l *Listener) TxTaken(c *handlerctx.Context) {
 		if handlerctx.HasInnerRetry() {
 			const line = "idempotency: middleware.Retry runs inside the transaction " +
 				"and may commit the writes of a failed run; remove it and use WithRetries"
-			l.Logger.Error(logs.Mistake(logs.InnerRetry, line), nil, c.Fields())
+			l.Logger.Error(logs.RecordMistake(logs.InnerRetry, line), nil, c.Fields())
 		}
 	})
 }

@@ -120,7 +120,7 @@ func (e *Event) isLevelRaised() bool {
 func (e *Event) restartAt(level sql.IsolationLevel) error {
 	hasRestartedBefore := e.levels.noteRestart(e.key, level)
 	if !hasRestartedBefore {
-		text := logs.Mistake(logs.GuessedSerializable,
+		text := logs.RecordMistake(logs.GuessedSerializable,
 			"idempotency: events now run as Serializable, which can repeat and deadlock their handler; "+
 				"name its level with WithIsolation, see docs/guides/one-transaction.md#isolation-levels")
 		logs.To(e.logger).Error(text, "subscriber", e.key.SubscriberID)

@@ -128,13 +128,13 @@ func (e *Event) logLostWork(ctx context.Context) {
 	log := logs.To(e.logger).With(e.logFields()...)
 
 	if e.lostWork.hasUndoneCommitted {
-		log.ErrorContext(ctx, logs.Mistake(logs.OverlappingTx,
+		log.ErrorContext(ctx, logs.RecordMistake(logs.OverlappingTx,
 			"idempotency: a rollback also undid a committed transaction inside it; "+
 				"end one transaction before the next begins"))
 	}
 	if e.lostWork.firstRefusal != nil {
 		text := fmt.Sprintf("idempotency: %s; %s", logs.RefusedStatement, refusalAdvice)
-		log.ErrorContext(ctx, logs.Mistake(logs.RefusedStatement, text), "error", e.lostWork.firstRefusal)
+		log.ErrorContext(ctx, logs.RecordMistake(logs.RefusedStatement, text), "error", e.lostWork.firstRefusal)
 	}
 }
 

@@ -31,7 +31,7 @@ func (t *Table) ClaimBatch(
 		return nil, nil, errors.New("the batch is empty")
 	}
 
-	if transaction.ExpectsDuplicates(ctx) {
+	if transaction.HasDuplicatesHint(ctx) {
 		records := t.precheckDuplicates(ctx, batch)
 		if len(records) > 0 {
 			return nil, records, nil
@@ -63,7 +63,7 @@ func (t *Table) ClaimBatch(
 		return nil, nil, err
 	}
 	if len(records) == 0 {
-		return nil, nil, errPurged
+		return nil, nil, ErrPurged
 	}
 	return nil, records, nil
 }

@@ -81,24 +81,18 @@ func Args(claim idempotency.Claim) []any {
 	return []any{claim.SubscriberID, claim.EventID, claim.Topic, tables.Nullable(claim.Fingerprint)}
 }
 
-// errPurged means that an insert found an existing claim, but the claim was deleted before it could
+// ErrPurged means that an insert found an existing claim, but the claim was deleted before it could
 // be read.
-var errPurged = errors.New("the claim was purged while it was being read")
+var ErrPurged = errors.New("the claim was purged while it was being read")
 
-// Explain returns the error that a store should report for an event that it didn't claim, given the
-// existing record and any error from inserting or reading. It returns nil for an ordinary
-// duplicate.
-func Explain(record *idempotency.Record, err error) error {
+// WrapInvalidKey takes an error from inserting or reading a claim, and wraps it in
+// [idempotency.ErrInvalidKey] if the database can't store the key. It returns other errors
+// unchanged.
+func WrapInvalidKey(err error) error {
 	if sqlstate.IsDataException(err) {
 		return fmt.Errorf("%w: the database cannot store it: %w", idempotency.ErrInvalidKey, err)
 	}
-	if err != nil {
-		return err
-	}
-	if record == nil {
-		return errPurged
-	}
-	return nil
+	return err
 }
 
 // Claimed describes a claim that has just been inserted.

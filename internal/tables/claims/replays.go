@@ -36,8 +36,9 @@ func (t *Table) Peek(
 	return record, hasStandbys, err
 }
 
-// Count records whether an insert found a duplicate, so that [Table.Peek] can recognize a replay.
-func (t *Table) Count(subscriberID string, isDuplicate bool) {
+// RecordInsert records whether an insert found a duplicate, so that [Table.Peek] can recognize a
+// replay.
+func (t *Table) RecordInsert(subscriberID string, isDuplicate bool) {
 	if isDuplicate {
 		t.replays.addDuplicate(subscriberID)
 	} else {

@@ -34,12 +34,13 @@ func CheckCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table string)
 
 	switch {
 	case state.hasTrigger:
-		msg := logs.Mistake(logs.CitusTrigger, "idempotency: the trigger for Citus fails each insert of this role; "+
-			"grant DELETE as in docs/guides/citus.md")
+		msg := logs.RecordMistake(logs.CitusTrigger,
+			"idempotency: the trigger for Citus fails each insert of this role; "+
+				"grant DELETE as in docs/guides/citus.md")
 		log.ErrorContext(ctx, msg, "table", table)
 
 	case state.isInUse:
-		msg := logs.Mistake(logs.CitusTable, "idempotency: Citus commits this table apart from your rows, "+
+		msg := logs.RecordMistake(logs.CitusTable, "idempotency: Citus commits this table apart from your rows, "+
 			"so a crash can repeat an event or lose a message; execute the statements of docs/guides/citus.md")
 		log.ErrorContext(ctx, msg, "table", table)
 

@@ -26,7 +26,7 @@ func pinSchema(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table,
 	log = log.With("table", qualifiedTable, "skipped", strings.Join(choice.skipped, ", "))
 
 	if err := choice.recordSkipped(ctx, db, qualifiedTable); err != nil {
-		msg := logs.Mistake(logs.MissingSchema,
+		msg := logs.RecordMistake(logs.MissingSchema,
 			"idempotency: a missing schema of the search path will hide the table once it exists; use WithSchema")
 		log.ErrorContext(ctx, msg, "err", err)
 		return nil

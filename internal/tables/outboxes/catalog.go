@@ -60,8 +60,8 @@ func (o outbox) render(statement string) string {
 	return tables.Placeholders{"table": o.qualifiedTable(), "zone": zone}.Expand(statement)
 }
 
-// findByName looks up an outbox by a name from [Tables.List] or [FullName]. Going through the
-// catalog ensures that user input never ends up in a SQL statement.
+// findByName looks up an outbox by a name from [Tables.ListReadable] or [FullName]. Going through
+// the catalog ensures that user input never ends up in a SQL statement.
 func (t *Tables) findByName(ctx context.Context, name string) (outbox, bool, error) {
 	boxes, err := t.discover(ctx)
 	if err != nil {

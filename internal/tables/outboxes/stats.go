@@ -17,13 +17,13 @@ import (
 // estimated, since a million messages take up more than a gigabyte.
 const MaxCounted = 10000
 
-// List returns statistics for each readable outbox, sorted by name. It skips an outbox in another
-// schema if that schema has its own claims table or the role can't read the outbox, since it then
-// belongs to another service.
+// ListReadable returns statistics for each readable outbox, sorted by name. It skips an outbox in
+// another schema if that schema has its own claims table or the role can't read the outbox, since
+// it then belongs to another service.
 //
-// If some outboxes can't be read, List returns the rest along with an error that names the failed
-// ones. The error wraps [ErrNoAccess] if missing privileges are the only cause.
-func (t *Tables) List(ctx context.Context) ([]idempotency.OutboxStats, error) {
+// If some outboxes can't be read, ListReadable returns the rest along with an error that names the
+// failed ones. The error wraps [ErrNoAccess] if missing privileges are the only cause.
+func (t *Tables) ListReadable(ctx context.Context) ([]idempotency.OutboxStats, error) {
 	report, err := t.collectStats(ctx)
 	if err != nil {
 		return nil, err
@@ -33,9 +33,9 @@ func (t *Tables) List(ctx context.Context) ([]idempotency.OutboxStats, error) {
 	return readable, report.err()
 }
 
-// ListOutboxes implements [idempotency.OutboxLister]. Unlike [Tables.List], it doesn't treat a
-// missing privilege as an error. An outbox that the role can write to but not read is returned with
-// IsUnreadable set.
+// ListOutboxes implements [idempotency.OutboxLister]. Unlike [Tables.ListReadable], it doesn't
+// treat a missing privilege as an error. An outbox that the role can write to but not read is
+// returned with IsUnreadable set.
 func (t *Tables) ListOutboxes(ctx context.Context) ([]idempotency.OutboxStats, error) {
 	report, err := t.collectStats(ctx)
 	if err != nil {

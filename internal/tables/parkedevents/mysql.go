@@ -62,7 +62,7 @@ func (mySQL) checkTables(ctx context.Context, db *sql.DB, schema string) error {
 	case sqlstate.NoTable:
 		return errNoParking
 	case sqlstate.Denied:
-		return fmt.Errorf("%w: %w", errors.ErrUnsupported, parked.ErrDenied)
+		return fmt.Errorf("%w: %w", errors.ErrUnsupported, parked.ErrMissingOrNoAccess)
 	}
 	return err
 }

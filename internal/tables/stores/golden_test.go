@@ -193,7 +193,7 @@ func recordOutboxes(t *testing.T, server *goldentest.Server, p stores.Parts) *go
 	})
 	ctx, f := t.Context(), server.NewFile()
 
-	f.Add("List")(p.Outboxes.List(ctx))
+	f.Add("List")(p.Outboxes.ListReadable(ctx))
 	f.Add("Message")(p.Outboxes.Message(ctx, name, 0, 0))
 	f.Add("Discard")(p.Outboxes.Discard(ctx, name, 7, 70))
 	server.Answer(goldentest.Answers{find: {p.Tables.Schema, name, false, true, false, true}})
