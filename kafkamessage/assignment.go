@@ -61,7 +61,7 @@ type assignment struct {
 	pendingKeyless chan *queueEntry
 
 	// lastIdleOffset is the checkpoint's offset on the last tick that found no delivery in
-	// progress.
+	// progress. [assignment.skipTransactionMarkers] uses it to tell whether the partition is idle.
 	lastIdleOffset int64
 }
 
@@ -131,7 +131,10 @@ func (a *assignment) consume() error {
 
 		case <-ticker.C:
 			ticks++
-			a.maintain(ticks)
+			a.maintain()
+			if ticks%ticksPerDelayLog == 0 {
+				a.logDelay()
+			}
 
 		case <-a.ctx.Done():
 			return nil
@@ -185,6 +188,7 @@ func (a *assignment) enqueue(record *sarama.ConsumerMessage) {
 func (a *assignment) enqueueKeyless(record *sarama.ConsumerMessage) {
 	decoded, err := a.sub.decoder.decode(record)
 	if err != nil {
+		// The retries log the error if it happens again.
 		a.pendingKeyless = a.decodeInBackground(record)
 		return
 	}
@@ -196,6 +200,8 @@ func (a *assignment) enqueueKeyless(record *sarama.ConsumerMessage) {
 				"for other handlers, set record keys in the producer with kafka.NewWithPartitioningMarshaler", nil)
 		})
 	}
+
+	// Only the key is kept. Like any other record, this one is decoded when its turn comes.
 	a.scheduler.add(newQueueEntry(record, string(decoded.key)))
 }
 
@@ -216,9 +222,8 @@ func (a *assignment) decodeInBackground(record *sarama.ConsumerMessage) chan *qu
 	return result
 }
 
-// maintain does the partition's periodic work. ticks is the number of calls so far, including this
-// one.
-func (a *assignment) maintain(ticks int) {
+// maintain does the partition's periodic work.
+func (a *assignment) maintain() {
 	a.slots.updateOverflow()
 	a.skipTransactionMarkers()
 
@@ -226,10 +231,6 @@ func (a *assignment) maintain(ticks int) {
 	// until the next event finishes.
 	if a.sub.metadataRefused.Load() {
 		a.markCheckpoint()
-	}
-
-	if ticks%ticksPerDelayLog == 0 {
-		a.logDelay()
 	}
 }
 
@@ -269,8 +270,9 @@ func (a *assignment) waitForDeliveries() {
 }
 
 // isLost reports whether the partition may belong to another consumer, in which case no handler may
-// start. It's true as soon as the session ends, not only after the grace period, so that the final
-// checkpoint includes every ack that preceded the start of an event.
+// start. It's true as soon as the session ends, without a grace period. An event that started any
+// later could follow one whose ack missed the final checkpoint, and Kafka would then redeliver the
+// earlier event out of order.
 func (a *assignment) isLost() bool {
 	return a.ctx.Err() != nil
 }

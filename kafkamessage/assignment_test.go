@@ -66,7 +66,7 @@ func subscribe(t *testing.T, subscriber *Subscriber, saved *checkpoint) (f *fake
 		subscriber.cancel()
 		sub.goroutines.Wait()
 	})
-	sub.goroutines.Go(func() { subscriber.slots.reserve(sub.ctx) })
+	sub.goroutines.Go(func() { subscriber.slots.holdReservation(sub.ctx) })
 	sub.goroutines.Go(func() { f.returned <- f.member.ConsumeClaim(f, f) })
 	return f, func() {
 		cancel()

@@ -33,8 +33,8 @@ const (
 // finished events after it.
 //
 // With an offset alone, Kafka would redeliver all the finished events behind a slow one. The
-// middleware would skip most of them, but dead-lettered events have no claim, so they would run
-// again after later events with the same key.
+// middleware would skip most of them, but it doesn't record dead-lettered events as processed, so
+// they would run again after later events with the same key.
 type checkpoint struct {
 	// topic identifies the topic that the offsets refer to.
 	topic topicIdentity

@@ -16,8 +16,8 @@ type messageContext struct {
 	delivery *deliveryAttempt
 	slot     *slot
 
-	// key is the record key, including any change that the Unmarshaler made to it.
-	key []byte
+	// recordKey includes any change that the Unmarshaler made to it.
+	recordKey []byte
 }
 
 // newMessageContext returns the context for a delivery's message. It has the parent's values but
@@ -25,15 +25,15 @@ type messageContext struct {
 func newMessageContext(
 	parent context.Context,
 	d *deliveryAttempt,
-	key []byte,
+	recordKey []byte,
 	slot *slot,
 ) (context.Context, context.CancelCauseFunc) {
 	return context.WithCancelCause(&messageContext{
-		Context:  context.WithoutCancel(parent),
-		record:   d.entry.record,
-		delivery: d,
-		slot:     slot,
-		key:      key,
+		Context:   context.WithoutCancel(parent),
+		record:    d.entry.record,
+		delivery:  d,
+		slot:      slot,
+		recordKey: recordKey,
 	})
 }
 
@@ -47,7 +47,7 @@ func (c *messageContext) Value(key any) any {
 	case watermillTimestampKey:
 		return c.record.Timestamp
 	case watermillMessageKey:
-		return c.key
+		return c.recordKey
 	case originalRecordKey{}:
 		return c.record
 	case positionKey:
@@ -59,6 +59,8 @@ func (c *messageContext) Value(key any) any {
 	case lostKey{}:
 		return c.slot.assignment.isLost
 	case kafkaKey{}:
+		// The value is itself a context key, from which the middleware derives watermill-kafka's
+		// other unexported keys.
 		return watermillMessageKey
 	default:
 		return c.Context.Value(key)

@@ -14,7 +14,9 @@ type deliveryAttempt struct {
 	scheduler *scheduler
 	queue     *keyQueue
 	entry     *queueEntry
-	msg       *message.Message
+
+	// msg is set before the message is sent to a handler and never changes, so it needs no lock.
+	msg *message.Message
 
 	// token is what the previous event's delivery passed to [deliveryAttempt.Invite]. It's nil if
 	// this event started at the front of its queue.
@@ -55,13 +57,14 @@ func (a *assignment) deliver(d *deliveryAttempt) bool {
 		return false
 	}
 
-	slot := &slot{assignment: a}
-	slot.acquire()
+	// If the partition is lost during this wait, send refuses the message below.
+	slot := a.awaitSlot()
 	defer slot.close()
 
 	ctx, cancel := newMessageContext(a.sub.ctx, d, decoded.key, slot)
 	defer cancel(nil) // This must run before slot.close, which could otherwise block.
-	slot.msgCtx = ctx
+
+	slot.msgCtx = ctx // The slot and the context refer to each other.
 	d.msg = decoded.msg
 	d.msg.SetContext(ctx)
 
@@ -125,8 +128,9 @@ func (a *assignment) awaitAck(msg *message.Message, cancel context.CancelCauseFu
 // awaitLateAck waits for a handler that's still running after the partition was lost. How long it
 // waits depends on the cause:
 //
-//   - After a rebalance, the partition's next owner receives the same event and waits on its claim,
-//     so the handler can have the whole rebalance timeout that Kafka would have allowed it.
+//   - After a rebalance, the partition's next owner receives the same event but its middleware
+//     waits for this handler's result, so the handler can have the whole rebalance timeout that
+//     Kafka would have allowed it.
 //   - If the subscription is closing, the handler gets the grace period.
 //   - If Kafka expelled the member, the handler is canceled immediately.
 func (a *assignment) awaitLateAck(msg *message.Message, cancel context.CancelCauseFunc) bool {

@@ -8,7 +8,8 @@ import "github.com/ThreeDotsLabs/watermill/message"
 // an opaque token to link each invited event to the previous one.
 
 // maxInvitedPerSlot limits a partition's invited events, as a multiple of the subscriber's
-// concurrency. It leaves room for the three batches that are in progress at a time.
+// concurrency, which is also the batch size. The middleware has up to three batches in progress at
+// a time, so this leaves one batch to spare.
 const maxInvitedPerSlot = 4
 
 // Invite implements [orderedLine]. It lets the next event in the queue start before this one is
@@ -48,7 +49,8 @@ func (d *deliveryAttempt) Length() int {
 }
 
 // takeInvitationLocked uses up the invitation for an event that isn't at the front of its queue,
-// and returns the token. It returns nil if the event has to keep waiting.
+// and returns the token. It returns nil if the event has to keep waiting. If only a lack of room is
+// in the way, it notes the event in its queue so that [scheduler.endDelivery] tries again.
 func (s *scheduler) takeInvitationLocked(entry *queueEntry) any {
 	inviter := entry.prev.delivery
 	isInvited := inviter != nil && inviter.nextToken != nil

@@ -111,7 +111,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	}
 
 	stop := context.AfterFunc(s.closing, cancel) //nolint:contextcheck // Close cancels the subscription too
-	s.subscriptions.Go(func() { s.slots.reserve(ctx) })
+	s.subscriptions.Go(func() { s.slots.holdReservation(ctx) })
 	s.subscriptions.Go(func() { //nolint:contextcheck // the subscription holds ctx
 		defer stop()
 		defer cancel()

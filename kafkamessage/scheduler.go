@@ -23,6 +23,10 @@ const (
 	extraQueuesPerSlot = 3
 	maxExtraQueues     = 96
 
+	// maxLoansPerSlot limits how many extra queues a partition gets for events that have lent out
+	// their slot, as a multiple of the subscriber's concurrency.
+	maxLoansPerSlot = 100
+
 	// maxReadAhead limits the number of events from the oldest unfinished one onward.
 	maxReadAhead = 10_000
 
@@ -38,6 +42,10 @@ const (
 // It tracks each event in two places. The [keyQueue] for the event's ordering key determines when
 // the event can start. The window lists the events of all keys in offset order, and determines how
 // far the checkpoint can advance.
+//
+// A started event still needs a [slot], its share of the concurrency limit, which the middleware
+// can lend to other events while this one waits. An ordered batch can also invite an event to start
+// before it reaches the front of its queue (see [deliveryAttempt.Invite]).
 type scheduler struct {
 	// concurrency is the subscriber's number of slots.
 	concurrency int
@@ -124,10 +132,11 @@ func (s *scheduler) endDelivery(d *deliveryAttempt, isAcked bool) {
 		if !d.isPostponed.Load() {
 			entry.hasFailed = true
 		}
-		s.waitingBytes += entry.size
+		s.waitingBytes += entry.size // The event goes back to waiting.
 		s.startIfReadyLocked(entry)
 	}
 
+	// The end of this delivery may have made room for an invited event.
 	s.startIfReadyLocked(d.queue.waitingForRoom)
 }
 

@@ -5,16 +5,13 @@ import (
 	"sync"
 )
 
-// maxLoansPerSlot limits how many extra queues a partition gets for events that have lent out their
-// slot, as a multiple of the subscriber's concurrency.
-const maxLoansPerSlot = 100
-
 // slot is one message's share of the subscriber's concurrency limit. The middleware can lend it to
 // other messages while this one waits for an unavailable shard or for its batch to run.
 type slot struct {
 	assignment *assignment
 
 	// msgCtx is the message's context, which limits the wait to get a lent slot back.
+	// [assignment.deliver] sets it before sending the message.
 	msgCtx context.Context //nolint:containedctx // a slotFunc takes no context
 
 	// mu guards release and isLent once the message has been sent to a handler.
@@ -26,17 +23,19 @@ type slot struct {
 	isLent bool
 }
 
-// acquire waits until the message has a slot or the partition is lost. It must be called before the
-// message is sent.
-func (s *slot) acquire() {
+// awaitSlot waits until a slot is free or the partition is lost. Either way, the caller must close
+// the returned slot.
+func (a *assignment) awaitSlot() *slot {
+	s := &slot{assignment: a}
+
 	// With a concurrency of 1, each partition runs one event at a time without using the pool.
-	a := s.assignment
 	if a.sub.concurrency > 1 {
 		s.release = a.slots.acquire(a.ctx)
 	}
+	return s
 }
 
-// setNeeded is the message's [slotFunc].
+// setNeeded is the message's [slotFunc]. It lends out the slot, or waits to get it back.
 func (s *slot) setNeeded(isNeeded bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -83,6 +82,7 @@ func (s *slot) lendLocked() {
 	s.release = nil
 	s.isLent = true
 
+	// The loan makes room in the scheduler, so wake the assignment to read more records.
 	s.assignment.scheduler.lentSlots.Add(1)
 	s.assignment.notifyChanged()
 }

@@ -46,9 +46,9 @@ func newSlotPool(size int) slotPool {
 	}
 }
 
-// reserve turns shared slots into reserved ones on behalf of a new subscription. It blocks until
-// ctx is canceled, and then turns them back.
-func (p *slotPool) reserve(ctx context.Context) {
+// holdReservation turns shared slots into reserved ones on behalf of a new subscription. It blocks
+// until ctx is canceled, and then turns them back.
+func (p *slotPool) holdReservation(ctx context.Context) {
 	others := p.subscriptions.Add(1) - 1
 	defer p.subscriptions.Add(-1)
 
@@ -74,8 +74,9 @@ func (p *slotPool) reserve(ctx context.Context) {
 // reservationsNeeded returns how many slots a new subscription should reserve, given the number of
 // other subscriptions.
 func (p *slotPool) reservationsNeeded(others int64) int {
-	limit := int64(cap(p.taken) / slotsPerReservation)
-	if others == 0 || others > limit {
+	// A topic can use one reserved slot itself, so only the other topics' reservations count.
+	maxOthers := int64(cap(p.taken) / slotsPerReservation)
+	if others == 0 || others > maxOthers {
 		return 0
 	}
 	if others == 1 {

@@ -18,7 +18,7 @@ const (
 )
 
 // skipTransactionMarkers moves an idle partition's checkpoint past transaction markers and aborted
-// events, so that the group's lag reaches 0.
+// events, so that the group's lag reaches 0. It runs on every maintenance tick.
 //
 // Sarama hides those records, and doesn't expose its own position either. Fetching the records
 // separately is the only way to be sure that none of them is an event that's still on its way.
@@ -30,6 +30,8 @@ func (a *assignment) skipTransactionMarkers() {
 	// Every event is finished, so no other goroutine is using the checkpoint.
 	current := a.scheduler.checkpoint
 
+	// The partition is idle if no record is being decoded and the checkpoint hasn't moved since the
+	// last check.
 	isIdle := a.pendingKeyless == nil && current.offset == a.lastIdleOffset
 	if isIdle && current.offset < a.partition.HighWaterMarkOffset() {
 		block, err := a.fetchRawRecords(current.offset)
@@ -39,6 +41,7 @@ func (a *assignment) skipTransactionMarkers() {
 			return
 		}
 
+		// This leaves the checkpoint where it is if there's nothing to skip.
 		current.advance(endOfHiddenRecords(block))
 		a.markCheckpoint()
 	}

@@ -23,6 +23,9 @@ const (
 	// poisonQueueSuffix ends the names of the metadata in which Watermill's PoisonQueue describes a
 	// failure.
 	poisonQueueSuffix = "_poisoned"
+
+	// maxErrorLength is how many characters of the Unmarshaler's error go into a header.
+	maxErrorLength = 500
 )
 
 // newUnreadableMessage turns a record that couldn't be decoded into a message that the middleware
@@ -34,7 +37,7 @@ func newUnreadableMessage(record *sarama.ConsumerMessage, err error) *message.Me
 	msg := message.NewMessage("", record.Value)
 	msg.Metadata = positionMetadata(record)
 
-	truncatedErr := fmt.Sprintf("%.500s", err)
+	truncatedErr := fmt.Sprintf("%.*s", maxErrorLength, err)
 	msg.Metadata.Set(kafkaUnreadableHeader, truncatedErr)
 	msg.Metadata.Set(unreadableHeader, truncatedErr)
 
