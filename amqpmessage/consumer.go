@@ -17,6 +17,8 @@ import (
 // See [consumer.start] for how it chooses a prefetch count, and [consumer.stop] for how it returns
 // unsettled messages to the queue.
 type consumer struct {
+	// The subscription provides the queue's name, and the config, connection and logger of its
+	// [Subscriber].
 	*subscription
 
 	channel *amqp091.Channel
@@ -27,7 +29,8 @@ type consumer struct {
 	// isStopped is set before the unsettled messages go back to the queue.
 	isStopped atomic.Bool
 
-	// probeStartedAt is zero unless the consumer started with [consumer.probe].
+	// probeStartedAt is zero unless the consumer started by fetching a single message to check its
+	// delivery count. See [consumer.probe].
 	probeStartedAt time.Time
 
 	// probed is the delivery that the probe received, if any.
@@ -100,7 +103,7 @@ func (c *consumer) accept(delivery amqp091.Delivery) {
 	c.unsettled[delivery.DeliveryTag] = true
 	c.largestPayload = max(c.largestPayload, len(delivery.Body))
 
-	if c.prefetch <= 1 {
+	if c.prefetch == 1 {
 		c.raisePrefetchIfSafeLocked(delivery)
 	}
 }
@@ -134,8 +137,9 @@ func (c *consumer) isLost() bool {
 }
 
 func (c *consumer) prepareToSettleLocked(delivery amqp091.Delivery) {
-	// A single active consumer may have put off raising its prefetch count, because doing so lets a
-	// standby take over. Now that the handler is done, there's nothing for a standby to overtake.
+	// A single active consumer may have put off raising its prefetch count, because doing so lets
+	// another consumer take over the queue. Now that the handler is done, there's nothing for that
+	// consumer to overtake.
 	if c.prefetch == 1 && !c.isNearDeliveryLimit(delivery) {
 		c.raisePrefetchLocked()
 	}
@@ -151,7 +155,8 @@ func (c *consumer) logSettleError(err error) {
 }
 
 // register asks RabbitMQ to start sending deliveries, with at most prefetch of them unsettled at a
-// time. Except during [consumer.start], the caller must hold c.mu.
+// time. The caller must hold c.mu, except during [consumer.start], when no other goroutine has c
+// yet.
 func (c *consumer) register(prefetch int) error {
 	if err := c.channel.Qos(prefetch, 0 /* prefetchSize */, false /* global */); err != nil {
 		return err

@@ -43,7 +43,8 @@ func (s *subscription) decodeLater(ctx context.Context, c *consumer, delivery am
 		entry.awaitEarlier()
 
 		err := firstErr
-		if firstErr == nil {
+		isUntried := firstErr == nil
+		if isUntried {
 			err = s.decodeAndEnqueue(ctx, c, delivery)
 		}
 		if err != nil {
@@ -77,7 +78,8 @@ func (s *subscription) keyFromHeaders(delivery amqp091.Delivery) string {
 }
 
 // retryDecoding retries a delivery that failed with err. It returns once later messages can go
-// ahead, because it has either decoded the delivery or given up.
+// ahead, because it has either decoded the delivery or given up. delivery must be the pointer that
+// was added to s.samples, which recognizes it by address.
 func (s *subscription) retryDecoding(
 	ctx context.Context,
 	c *consumer,
@@ -97,6 +99,9 @@ func (s *subscription) retryDecoding(
 		// Decide before the attempt whether it's the last. If the check came afterwards and an
 		// outage ended in between, a healthy message would be mistaken for a malformed one.
 		isLastAttempt := !s.hasTimeToRetry(delivery, err, time.Since(receivedAt))
+
+		// The last attempt skips the pause, so that deliveries whose time ran out while they were
+		// queued don't each add a delay.
 		if !isLastAttempt {
 			if !sleep(ctx, decodeRetryInterval) {
 				return
@@ -115,7 +120,8 @@ func (s *subscription) retryDecoding(
 	s.skipUndecodable(ctx, c, *delivery, err, fields)
 }
 
-// mayBeTemporary reports whether the marshaler could succeed on another attempt.
+// mayBeTemporary reports whether the marshaler could succeed on another attempt. DefaultMarshaler
+// can't, since its result depends only on the delivery.
 func (s *subscription) mayBeTemporary(err error) bool {
 	_, isDefault := s.config.Marshaler.(amqp.DefaultMarshaler)
 	return !isDefault && !errors.Is(err, ErrMalformed)

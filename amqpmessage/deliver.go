@@ -42,9 +42,10 @@ func (s *subscription) deliver(
 			continue
 		}
 
+		// A failed message no longer starts early to join a batch, but waits for all earlier ones.
 		entry.hasFailed.Store(true)
 		entry.awaitEarlier()
-		sleep(ctx, retryInterval)
+		sleep(ctx, retryInterval) // The next iteration checks for cancellation.
 	}
 }
 
@@ -68,7 +69,7 @@ func (s *subscription) deliverOnce(
 
 	// The middleware calls keep before it nacks a healthy message, such as during an outage.
 	var isKept atomic.Bool
-	keep := keepFunc(func() { isKept.Store(true) }) //nolint:unconvert // The compiler checks the contract.
+	keep := keepFunc(func() { isKept.Store(true) }) //nolint:unconvert // Fails to compile if the type differs.
 	msgCtx := context.WithValue(ctx, lineKey{}, attempt)
 	msgCtx = context.WithValue(msgCtx, keepKey{}, keep)
 
@@ -99,7 +100,9 @@ func (s *subscription) sendToHandler(ctx context.Context, c *consumer, msg *mess
 	defer slot.close()
 	defer cancel() // This must run before slot.close, which could otherwise block.
 
-	msg.SetContext(context.WithValue(slot.addToContext(ctx), lostKey{}, c.isLost))
+	msgCtx := slot.addToContext(ctx)
+	msgCtx = context.WithValue(msgCtx, lostKey{}, c.isLost)
+	msg.SetContext(msgCtx)
 
 	// The subscription may have stopped or lost its consumer during the wait for a slot.
 	if ctx.Err() != nil || c.isLost() {

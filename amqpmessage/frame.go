@@ -27,6 +27,9 @@ const (
 	propertyOverhead = 1
 )
 
+// deathReserveDivisor keeps deathReserve from taking more than a quarter of a small frame.
+const deathReserveDivisor = 4
+
 // Watermill writes handlers' errors to these headers.
 const (
 	poisonReasonHeader = "reason_poisoned"
@@ -37,7 +40,8 @@ const (
 // oversized frame closes the connection of anyone who publishes or receives it. It truncates
 // Watermill's error headers if necessary, and returns an error if that isn't enough.
 func fitInFrame(publishing *amqp091.Publishing, frameMax int) error {
-	targetSize := frameMax - min(deathReserve, frameMax/4)
+	// Error text can be cut, so it also makes way for future x-death entries.
+	targetSize := frameMax - min(deathReserve, frameMax/deathReserveDivisor)
 	for _, name := range []string{poisonReasonHeader, replyErrorHeader} {
 		if text, ok := publishing.Headers[name].(string); ok {
 			excess := metadataSize(publishing) - targetSize
@@ -45,6 +49,7 @@ func fitInFrame(publishing *amqp091.Publishing, frameMax int) error {
 		}
 	}
 
+	// Other metadata can't be cut, so it only has to leave the smaller reserve.
 	if metadataSize(publishing)+frameReserve > frameMax {
 		name, size := longestHeader(publishing.Headers)
 		return fmt.Errorf("amqpmessage: metadata is too large for RabbitMQ: %q has %d bytes; move it to the payload",

@@ -10,6 +10,7 @@ import (
 // keyedJobs runs a goroutine per job, and lines up the jobs that share an ordering key in a
 // [keyQueue]. The zero value is ready to use.
 type keyedJobs struct {
+	// The WaitGroup tracks every job. Call Go directly for a job that shouldn't block any key.
 	sync.WaitGroup
 
 	// mu guards queues and each queue's tail.
@@ -142,7 +143,10 @@ type deliveryAttempt struct {
 	// msg is the copy of the message that the handler gets in this attempt.
 	msg *message.Message
 
-	token       any
+	// token is what the previous message passed to Invite, or nil if this one wasn't invited.
+	token any
+
+	// isPostponed is set if a nack shouldn't count as a failure.
 	isPostponed atomic.Bool
 }
 

@@ -1,36 +1,17 @@
 package amqpmessage
 
 import (
-	"context"
 	"fmt"
 	"math"
-	"strconv"
 	"time"
 
 	amqp091 "github.com/rabbitmq/amqp091-go"
 )
 
-const (
-	// prefetchPerSlot is how many messages a consumer prefetches for each one that the handler can
-	// process at once. A higher value keeps the handler busy when many messages share an ordering
-	// key, and a lower one leaves more for the queue's other consumers.
-	prefetchPerSlot = 4
-
-	// defaultDeliveryLimit is the limit that RabbitMQ 4 gives a quorum queue unless it sets its
-	// own.
-	defaultDeliveryLimit = 20
-
-	// noDeliveryLimit is the default before RabbitMQ 4.
-	noDeliveryLimit = -1
-
-	// defaultStandbyPause is how long a standby waits before it registers, and so how long a single
-	// active consumer has to finish its probe.
-	defaultStandbyPause = time.Second
-
-	// takeoverPollInterval is how often a consumer checks whether the one it took over from is
-	// done.
-	takeoverPollInterval = 100 * time.Millisecond
-)
+// prefetchPerSlot is how many messages a consumer prefetches for each one that the handler can
+// process at once. A higher value keeps the handler busy when many messages share an ordering
+// key, and a lower one leaves more for the queue's other consumers.
+const prefetchPerSlot = 4
 
 // start registers the consumer with a prefetch count that's safe for the queue's current state.
 //
@@ -41,6 +22,9 @@ const (
 //
 // Staying at one is a last resort. The queue redelivers messages in the order they were returned,
 // so a message that goes back alone ends up behind the others.
+//
+// Raising the count means registering again. On a queue with a single active consumer, that lets
+// one of the waiting consumers, called standbys, take over.
 func (c *consumer) start() error {
 	if !c.needsCrashProtection() {
 		return c.register(c.fullPrefetch())
@@ -60,8 +44,8 @@ func (c *consumer) start() error {
 
 	switch {
 	case hasBacklog && isStandby:
-		// The active consumer may be probing. Give it time to re-register, or this one would take
-		// over in the gap.
+		// The active consumer may still be checking its first message. Give it time to re-register,
+		// or this one would take over in the gap.
 		sleep(c.closing, c.standbyPause)
 		return c.register(c.fullPrefetch())
 
@@ -96,71 +80,6 @@ func (c *consumer) fullPrefetch() int {
 	return min(prefetch, math.MaxUint16)
 }
 
-// probe fetches the first message of a backlog and accepts it, which raises the prefetch count if
-// that's safe. This happens before Subscribe returns, because a service that stopped right after
-// starting would otherwise return that message alone and put it out of order.
-func (c *consumer) probe() error {
-	if err := c.register(1); err != nil {
-		return err
-	}
-
-	select {
-	case delivery, ok := <-c.deliveries:
-		if !ok {
-			// The subscription will notice the interruption and resubscribe.
-			return nil
-		}
-
-		c.probed = &delivery
-		if !c.isPreviousConsumerBusy() {
-			c.accept(delivery)
-		}
-	case <-time.After(c.standbyPause):
-		// Another consumer may have taken the backlog. The prefetch count stays at one until a
-		// message arrives.
-	}
-	return nil
-}
-
-// finishProbe accepts c.probed if probe couldn't, because the previous consumer was still busy. It
-// runs before anything is dispatched, so it can read c.unsettled without the lock.
-func (c *consumer) finishProbe(ctx context.Context) {
-	if len(c.unsettled) == 0 {
-		c.awaitPreviousConsumer(ctx)
-		c.accept(*c.probed)
-	}
-}
-
-// awaitPreviousConsumer waits until c can process messages without overtaking the consumer that it
-// took over from, if there is one.
-func (c *consumer) awaitPreviousConsumer(ctx context.Context) {
-	for !c.channel.IsClosed() && c.isPreviousConsumerBusy() {
-		if !sleep(ctx, takeoverPollInterval) {
-			return
-		}
-	}
-}
-
-// isPreviousConsumerBusy reports whether c has become the single active consumer while the previous
-// one still has a message. That happens when two instances start at the same instant: both probe,
-// and the second takes over when the first re-registers.
-func (c *consumer) isPreviousConsumerBusy() bool {
-	if !hasSingleActiveConsumer(c.config) || c.probeStartedAt.IsZero() {
-		return false
-	}
-
-	queue, err := c.connection.inspectQueue(c.queue)
-	if err != nil {
-		// Risk overtaking the previous consumer, since a lasting error would otherwise block the
-		// queue forever.
-		return false
-	}
-
-	// A quorum queue doesn't count standbys, but it does count the previous consumer until that
-	// consumer has settled its message.
-	return queue.Consumers > 1
-}
-
 // raisePrefetchIfSafeLocked decides, based on a delivery that has just arrived, whether to stop
 // fetching one message at a time.
 func (c *consumer) raisePrefetchIfSafeLocked(delivery amqp091.Delivery) {
@@ -181,12 +100,6 @@ func (c *consumer) raisePrefetchIfSafeLocked(delivery amqp091.Delivery) {
 	}
 }
 
-// mayHaveStandby reports whether a standby that started after c's probe could have finished its
-// pause and registered by now, allowing a 10% margin.
-func (c *consumer) mayHaveStandby() bool {
-	return hasSingleActiveConsumer(c.config) && time.Since(c.probeStartedAt) >= c.standbyPause*9/10
-}
-
 // raisePrefetchLocked re-registers the consumer with the full prefetch count, since RabbitMQ can't
 // change the count of an existing registration. The consumer tag stays the same, so the new
 // registration inherits the unsettled messages.
@@ -198,24 +111,4 @@ func (c *consumer) raisePrefetchLocked() {
 		return
 	}
 	_ = c.register(c.fullPrefetch())
-}
-
-// isNearDeliveryLimit reports whether a message has used up at least half of its deliveries.
-func (c *consumer) isNearDeliveryLimit(delivery amqp091.Delivery) bool {
-	return 2*failedDeliveries(delivery) >= max(1, c.deliveryLimit())
-}
-
-// deliveryLimit returns the queue's delivery limit, which is negative if there isn't one. Clients
-// can't see policies, so it assumes the server's default unless the queue's arguments set a limit.
-func (c *consumer) deliveryLimit() int64 {
-	// Going through a string covers every numeric type that the argument can have.
-	argument := formatValue(c.config.Queue.Arguments["x-delivery-limit"])
-	if limit, err := strconv.ParseInt(argument, 10, 64); err == nil {
-		return limit
-	}
-
-	if c.connection.serverIsAtLeast(4, 0) {
-		return defaultDeliveryLimit
-	}
-	return noDeliveryLimit
 }

@@ -21,12 +21,12 @@ const (
 	extendedPrefetchBytes   = 64 << 20
 )
 
-// checkForStall is called when nothing has arrived on deliveries for a while. The queue may simply
+// handleStall is called when nothing has arrived on deliveries for a while. The queue may simply
 // be empty, but RabbitMQ also stops sending once stuck messages have used up the prefetch count.
 //
 // If messages are waiting for an unavailable shard, prefetching more can reach those for healthy
 // shards. Any other stall can only be logged.
-func (s *subscription) checkForStall(ctx context.Context, c *consumer, deliveries <-chan amqp091.Delivery) {
+func (s *subscription) handleStall(ctx context.Context, c *consumer, deliveries <-chan amqp091.Delivery) {
 	shardWaiters := int(s.shardWaiters.Load())
 	if shardWaiters > 0 {
 		extended := c.extendPrefetch()
@@ -41,6 +41,12 @@ func (s *subscription) checkForStall(ctx context.Context, c *consumer, deliverie
 		}
 	}
 
+	s.logIfStalled(c, shardWaiters)
+}
+
+// logIfStalled logs an error if a few ordering keys have used up the prefetch count while slots are
+// idle.
+func (s *subscription) logIfStalled(c *consumer, shardWaiters int) {
 	if !c.isPrefetchExhausted() {
 		return
 	}

@@ -62,11 +62,14 @@ func (c *consumer) shouldRequeueByNack(reason stopReason) bool {
 	return c.connection.serverIsAtLeast(4, 3)
 }
 
+// requeueUnsettledLocked unregisters the consumer, so that its messages don't come straight back,
+// and nacks them in their original order.
 func (c *consumer) requeueUnsettledLocked(reason stopReason) {
 	if err := c.unregisterLocked(); err != nil {
 		return
 	}
 
+	// Include the deliveries that have arrived but were never read.
 	for delivery := range c.deliveries {
 		c.unsettled[delivery.DeliveryTag] = true
 	}
@@ -75,11 +78,14 @@ func (c *consumer) requeueUnsettledLocked(reason stopReason) {
 	}
 
 	lastUnsettled := slices.Max(slices.Collect(maps.Keys(c.unsettled)))
+
+	// After an interruption, RabbitMQ had already stopped sending, so nothing was in transit.
 	var inTransit []uint64
 	if reason == stopShutdown {
 		inTransit = c.fetchInTransitLocked()
 	}
 
+	// The queue redelivers messages in the order they're returned.
 	c.requeueUpToLocked(lastUnsettled)
 	for _, tag := range inTransit {
 		c.requeueUpToLocked(tag)

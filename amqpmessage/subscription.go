@@ -73,12 +73,14 @@ func newSubscription(subscriber *Subscriber, topic string) *subscription {
 // run processes messages until ctx is canceled. It starts with c, and resubscribes whenever
 // RabbitMQ closes the channel or cancels the consumer.
 func (s *subscription) run(ctx context.Context, c *consumer) {
+	// If ctx is canceled while resubscribing, the last consumer's messages may still be running.
 	defer s.waitForMessages()
 
-	for c != nil {
+	for {
 		s.receive(ctx, c)
 
 		if ctx.Err() != nil {
+			// Let the final acks reach RabbitMQ before the channel closes.
 			s.waitForMessages()
 			c.stop(stopShutdown)
 			return
@@ -86,6 +88,9 @@ func (s *subscription) run(ctx context.Context, c *consumer) {
 
 		c.stop(stopInterrupted)
 		c = s.resubscribe(ctx, c.interruptionCause())
+		if c == nil {
+			return
+		}
 	}
 }
 
@@ -96,6 +101,8 @@ func (s *subscription) receive(ctx context.Context, c *consumer) {
 		s.dispatch(ctx, c, *c.probed)
 	}
 
+	// Each registration with RabbitMQ has its own Go channel, so a different channel means that the
+	// consumer has re-registered.
 	var lastReceivedFrom <-chan amqp091.Delivery
 	for {
 		deliveries := c.currentDeliveries()
@@ -120,7 +127,7 @@ func (s *subscription) receive(ctx context.Context, c *consumer) {
 			s.dispatch(ctx, c, delivery)
 
 		case <-time.After(stallTimeout):
-			s.checkForStall(ctx, c, deliveries)
+			s.handleStall(ctx, c, deliveries)
 
 		case <-ctx.Done():
 			return

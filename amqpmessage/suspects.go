@@ -51,14 +51,3 @@ func (s *subscription) awaitSuspectTurn(ctx context.Context, c *consumer, entry 
 		unlock()
 	}
 }
-
-// failedDeliveries returns how many earlier deliveries of a message a quorum queue has counted as
-// failed. It ignores the header on a first delivery, because a replayed dead letter may still carry
-// its old count.
-func failedDeliveries(delivery amqp091.Delivery) int64 {
-	count, ok := delivery.Headers["x-delivery-count"].(int64)
-	if !ok || !delivery.Redelivered {
-		return 0
-	}
-	return count
-}
