@@ -110,7 +110,7 @@ func (m *Metrics) newSeries(key handlerKey) *handlerSeries {
 	}
 
 	// Start every outcome's counter at 0, because Prometheus can only detect an increase from an
-	// earlier sample.
+	// earlier sample. The "parked" label isn't an Outcome, and appears with the first parked event.
 	for outcome := firstOutcome; outcome <= lastOutcome; outcome++ {
 		series.outcomes[outcome] = m.attempts.WithLabelValues(key.subscriberID, key.topic, outcome.String())
 	}

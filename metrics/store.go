@@ -93,13 +93,17 @@ func (m *Metrics) pollStore(ctx context.Context) ([]prometheus.Metric, error) {
 		return nil, statsErr
 	}
 
+	// Sharded stores don't support parking, so an error here isn't a partial outage.
 	parked, err := m.readParked(ctx)
 	if err != nil {
 		return nil, err
 	}
 
 	outboxes, outboxErr := m.readOutboxes(ctx)
+
+	// This produces no gauges. It updates the state that [Metrics.collectFailures] reports.
 	m.removeHealedFailures(ctx)
+
 	calls, callsErr := m.readUncertainCalls(ctx)
 
 	metrics := slices.Concat(parked, outboxes, subscriberGauges(stats), calls)
@@ -151,7 +155,8 @@ func (m *Metrics) readUncertainCalls(ctx context.Context) ([]prometheus.Metric, 
 }
 
 // unwrapStore returns the first store in a chain of wrappers that implements the interface T, and
-// reports whether there is one.
+// reports whether there is one. A user's wrapper would otherwise hide the optional interfaces of
+// the store inside it.
 func unwrapStore[T any](store any) (T, bool) {
 	var zero T
 	for range maxWrappers {

@@ -50,6 +50,7 @@ var panels = []panel{
 			"If that is near 1 under load, batches fail or events have few ordering keys.",
 	},
 	{
+		// Prometheus 3 normalizes the bucket label "60" to "60.0", so the query matches both.
 		title: "Duplicates within a minute",
 		unit:  "ops",
 		query: ratePerSecond(`idempotency_duplicate_age_seconds_bucket{le=~"60|60.0"}`, "subscriber"),

@@ -15,19 +15,37 @@ type recordingRule struct {
 // rather than parked attempts, because the attempts counter also grows with every retry of the same
 // event.
 const (
-	failedEvents      = "name:idempotency_parked_events:failed"
-	blockedEvents     = "name:idempotency_parked_events:failed_or_behind"
-	oldFailedEvents   = "name:idempotency_parked_events:failed_before"
+	// failedEvents counts the parked events that need a retry or manual attention.
+	failedEvents = "name:idempotency_parked_events:failed"
+
+	// blockedEvents counts failedEvents plus the events that are parked behind an earlier one.
+	blockedEvents = "name:idempotency_parked_events:failed_or_behind"
+
+	// oldFailedEvents is the lowest value of failedEvents in the last 15 minutes.
+	oldFailedEvents = "name:idempotency_parked_events:failed_before"
+
+	// newlyFailedEvents is how far failedEvents has risen above oldFailedEvents.
 	newlyFailedEvents = "name:idempotency_parked_events:newly_failed"
+
+	// newlyParkedEvents is how much blockedEvents has grown in the last 4 minutes.
 	newlyParkedEvents = "name:idempotency_parked_events:increase4m"
 )
 
 // Recorded series for each handler's activity.
 const (
+	// recentAttempts counts processed and parked attempts over the same 4 minutes as
+	// newlyParkedEvents, so that the two can be compared.
 	recentAttempts = "name:idempotency_attempts:increase4m"
+
+	// finishedEvents counts the events processed or skipped as duplicates in the last 5 minutes.
 	finishedEvents = "subscriber:idempotency_finished:increase5m"
-	wasBusy        = "subscriber:idempotency_finished:was_busy"
-	pausedFor      = "subscriber:idempotency_paused:seconds"
+
+	// wasBusy is 1 if the handler had steady traffic up to its latest event.
+	wasBusy = "subscriber:idempotency_finished:was_busy"
+
+	// pausedFor is the number of seconds since the handler was paused. Only paused handlers have
+	// this series.
+	pausedFor = "subscriber:idempotency_paused:seconds"
 )
 
 // recordingRules are evaluated in order, so a rule must come after the ones it uses. A rule that
@@ -53,7 +71,8 @@ and on ($service, subscriber) (
 		query: oldFailedEvents + " and " + whileParkedManyFires + "\nor " + fewestParked(failedEvents, 15*time.Minute),
 	},
 
-	// Using increase() here would include the previous release's successes, and miss all attempts
+	// Subtract the earlier value, but count a new or reset counter in full. After a deployment,
+	// increase() would include the successes of the replaced instances, and miss all attempts
 	// before the first scrape.
 	{
 		name: recentAttempts,
@@ -119,6 +138,7 @@ func fewestParked(series string, period time.Duration) string {
 	seconds := strconv.Itoa(int(period.Seconds()))
 	oldestAge := ageOfOldest("idempotency_oldest_parked_timestamp_seconds", "name")
 
+	// Multiplying by 0 turns each series that passes the age filter into a 0 with the same labels.
 	return `(0 * (` + oldestAge + ` <= ` + seconds + `)
       or min_over_time(` + series + `[` + seconds + `s]))`
 }
