@@ -77,6 +77,7 @@ func run(ctx context.Context, args []string, in io.Reader, out io.Writer) error 
 	case command == "migrate" && len(commandArgs) == 0:
 		return migrate(ctx, config, out)
 	default:
+		// Package operator also reports usage errors, such as arguments after "migrate".
 		return runOperatorCommand(ctx, config, args, in, out)
 	}
 }
@@ -109,6 +110,7 @@ func printHelp(ctx context.Context, in io.Reader, out io.Writer) error {
 // migrate creates or upgrades the library's tables. That can take a long time, so there's no
 // timeout.
 func migrate(ctx context.Context, config storeConfig, out io.Writer) error {
+	// Opening the store runs the migrations, so the store itself isn't needed.
 	config.migrate = true
 	_, closeStore, err := openStore(ctx, config)
 	if err != nil {
@@ -125,6 +127,8 @@ func runOperatorCommand(ctx context.Context, config storeConfig, args []string, 
 	openCtx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 
+	// A timeout takes precedence over whatever the driver returned. If the store opened just as
+	// time ran out, its connections close when the process exits.
 	store, closeStore, err := openStore(openCtx, config)
 	if errors.Is(openCtx.Err(), context.DeadlineExceeded) {
 		return fmt.Errorf("no answer from the database within %v; it may be unreachable, or the tables may be locked",

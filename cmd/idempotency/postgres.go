@@ -42,7 +42,7 @@ func parsePostgreSQL(connString string) (*pgxpool.Config, error) {
 
 	// pgx's default mode prepares named statements, which PgBouncer would leak to its next client.
 	// CacheDescribe avoids them and, unlike the Exec mode, encodes parameters the same way as the
-	// default.
+	// default. It needs the description cache, which the connection string can turn off.
 	hasExplicitMode := strings.Contains(connString, "default_query_exec_mode")
 	if !hasExplicitMode && config.ConnConfig.DescriptionCacheCapacity > 0 {
 		config.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe
@@ -50,6 +50,7 @@ func parsePostgreSQL(connString string) (*pgxpool.Config, error) {
 	return config, nil
 }
 
+// newPostgreSQLStore returns a store on pool, first migrating the tables if config asks for that.
 func newPostgreSQLStore(ctx context.Context, pool *pgxpool.Pool, config storeConfig) (*postgres.Store, error) {
 	schema := postgres.WithSchema(config.schema)
 	if !config.migrate {

@@ -2,17 +2,12 @@ package main
 
 import (
 	"context"
-	"database/sql"
 	"errors"
 	"maps"
-	"os"
 	"regexp"
 	"strings"
 
-	_ "modernc.org/sqlite"
-
 	"github.com/watermill-idempotency/idempotency/operator"
-	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 // errInvalidURL doesn't quote the connection string, which may contain a password.
@@ -59,58 +54,6 @@ func openStore(ctx context.Context, config storeConfig) (operator.Store, func(),
 	default:
 		return nil, nil, errInvalidURL
 	}
-}
-
-func openSQLite(ctx context.Context, config storeConfig) (operator.Store, func(), error) {
-	file, options, _ := strings.Cut(sqliteScheme.ReplaceAllString(config.connString, ""), "?")
-
-	// The driver would create a missing file, which only a migration should do.
-	if !config.migrate {
-		if _, err := os.Stat(file); err != nil { //nolint:gosec // The user may open any file.
-			return nil, nil, err
-		}
-	}
-
-	db, err := sql.Open("sqlite", "file:"+file+"?_pragma=busy_timeout(5000)&"+options)
-	if err != nil {
-		return nil, nil, err
-	}
-
-	config.schema = "" // IDEMPOTENCY_SCHEMA doesn't apply to SQLite.
-	return openSQLStore(ctx, db, sqlstore.SQLite(), config)
-}
-
-// openSQLStore opens a store on db. It takes ownership of db, and closes it on failure.
-func openSQLStore(
-	ctx context.Context,
-	db *sql.DB,
-	dialect sqlstore.Dialect,
-	config storeConfig,
-) (operator.Store, func(), error) {
-	store, err := newSQLStore(ctx, db, dialect, config)
-	if err != nil {
-		return nil, nil, errors.Join(err, db.Close())
-	}
-	return store, func() { _ = db.Close() }, nil
-}
-
-func newSQLStore(
-	ctx context.Context,
-	db *sql.DB,
-	dialect sqlstore.Dialect,
-	config storeConfig,
-) (*sqlstore.Store, error) {
-	schema := sqlstore.WithSchema(config.schema)
-	if !config.migrate {
-		return sqlstore.New(ctx, db, dialect, schema, sqlstore.ForOperators())
-	}
-
-	if err := sqlstore.Migrate(ctx, db, dialect, schema, sqlstore.RequireLatest()); err != nil {
-		return nil, err
-	}
-
-	// Unlike New, Open also creates the parking tables if the user is allowed to.
-	return sqlstore.Open(ctx, db, dialect, schema, sqlstore.ForOperators())
 }
 
 // removeGolangMigrateParams removes the connection parameters that only golang-migrate or its
