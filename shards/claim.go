@@ -5,18 +5,18 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 )
 
-// slowClaim is how long a message keeps its slot while it waits for a claim. A healthy database
-// responds sooner.
+// slowClaim is how long a message keeps its slot (its share of a parallel subscriber's concurrency
+// limit) while it waits for a claim. A healthy database responds sooner.
 const slowClaim = time.Second
 
 // Claim implements [idempotency.Store]. If the claim fails or takes more than a second, a parallel
 // subscriber can start another message in its place, so that one slow shard doesn't tie up every
 // worker.
 func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
+	// The claims that implement pausing belong to no tenant, so every shard gets a copy.
 	if pause.Owns(c.SubscriberID) {
 		return s.claimEverywhere(ctx, c)
 	}
@@ -29,6 +29,8 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 		return nil, nil, err
 	}
 
+	// An unhealthy shard is likely to keep the message waiting, so give up the slot until the shard
+	// has responded.
 	if slot.canRelease() && m.isUnhealthy.Load() {
 		slot.release()
 		if err := m.probe(ctx, c); err != nil {
@@ -36,6 +38,8 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 		}
 	}
 
+	// Get the slot back if the probe or an earlier attempt released it. The wait also ends, without
+	// a slot, if ctx is canceled.
 	slot.acquire()
 	if err := ctx.Err(); err != nil {
 		return nil, nil, err
@@ -100,46 +104,4 @@ func (m *member) claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx
 	tx, record, err := shard.Claim(ctx, c)
 	m.isUnhealthy.Store(err != nil)
 	return tx, record, m.wrapError(err)
-}
-
-// messageSlot is a message's share of a parallel subscriber's concurrency limit. Releasing it while
-// a shard is down lets the subscriber carry on with messages for other shards. The methods of the
-// zero value do nothing.
-type messageSlot struct {
-	setNeeded contract.SlotFunc
-}
-
-// slotFrom returns the slot that a parallel subscriber has put in the message's context, or the
-// zero value if there's none that may be released.
-func slotFrom(ctx context.Context) messageSlot {
-	setNeeded, hasSlot := ctx.Value(contract.SlotKey{}).(contract.SlotFunc)
-
-	// A handler that's called from another handler has to keep the slot. Otherwise, the next
-	// message could take it and then wait for the outer handler's locks, and the outer handler
-	// would never get its slot back.
-	_, err := idempotency.TxFromContext[any](ctx)
-	isNested := err == nil
-
-	if !hasSlot || isNested {
-		return messageSlot{}
-	}
-	return messageSlot{setNeeded: setNeeded}
-}
-
-func (s messageSlot) canRelease() bool {
-	return s.setNeeded != nil
-}
-
-// release lets the subscriber give the slot to another message.
-func (s messageSlot) release() {
-	if s.canRelease() {
-		s.setNeeded(false)
-	}
-}
-
-// acquire blocks until the message has a slot, or the subscriber takes the message back.
-func (s messageSlot) acquire() {
-	if s.canRelease() {
-		s.setNeeded(true)
-	}
 }

@@ -83,7 +83,8 @@ func (s *Store) saveAnywhere(ctx context.Context, e idempotency.FailedEvent) err
 }
 
 // isRoutable reports whether a failure's event ID determines its shard. A failure without an ID is
-// on whichever shard was available at the time, and every shard has its own overflow entry.
+// on whichever shard was available at the time, and every shard has its own overflow entry, which
+// stands in for the failures that no longer fit in its log.
 func isRoutable(eventID string) bool {
 	return eventID != "" && eventID != failurelog.OverflowID
 }

@@ -69,22 +69,28 @@ func runWithTimeout[T any](ctx context.Context, m *member, req request[T]) (T, e
 		done <- result{value: value, err: err}
 	}()
 
+	var zero T
 	select {
 	case res := <-done:
 		wasInterrupted := res.err != nil && requestCtx.Err() != nil
-		if !wasInterrupted {
-			return res.value, res.err
+		if wasInterrupted {
+			return zero, m.handleInterruption(ctx, timeout, requestCtx.Err())
 		}
+		return res.value, res.err
 	case <-requestCtx.Done():
+		return zero, m.handleInterruption(ctx, timeout, requestCtx.Err())
 	}
+}
 
-	var zero T
-	if err := ctx.Err(); err != nil {
-		return zero, err
+// handleInterruption returns the error for a request that was cut short. It records a timeout for
+// the shard, unless it was the caller that gave up.
+func (m *member) handleInterruption(callerCtx context.Context, timeout time.Duration, cause error) error {
+	if err := callerCtx.Err(); err != nil {
+		return err
 	}
 
 	m.recordTimeout(timeout)
-	return zero, fmt.Errorf("no answer; check its database: %w", requestCtx.Err())
+	return fmt.Errorf("no answer; check its database: %w", cause)
 }
 
 // runRequest opens the shard if necessary and runs the request. It turns a panic into an error,

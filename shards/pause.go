@@ -24,18 +24,18 @@ func (s *Store) claimEverywhere(ctx context.Context, c idempotency.Claim) (idemp
 }
 
 // lookupAnywhere returns the claim from the first shard that has it, and fails only if no shard
-// responds. It doesn't open any shards unless all of them are still closed.
+// responds. Since one copy is enough, it leaves lazy shards closed unless none is open yet.
 func (s *Store) lookupAnywhere(ctx context.Context, key idempotency.Key) (*idempotency.Record, error) {
 	type response struct {
-		ok     bool
-		record *idempotency.Record
+		received bool                // false if the shard failed or was skipped
+		record   *idempotency.Record // nil if the shard doesn't have the claim
 	}
 	lookup := func(ctx context.Context, shard Shard) (response, error) {
 		record, err := shard.Lookup(ctx, key)
 		if err != nil {
 			return response{}, err
 		}
-		return response{ok: true, record: record}, nil
+		return response{received: true, record: record}, nil
 	}
 
 	isAnyOpen := slices.ContainsFunc(s.names, func(name string) bool { return s.members[name].isOpen() })
@@ -46,7 +46,8 @@ func (s *Store) lookupAnywhere(ctx context.Context, key idempotency.Key) (*idemp
 		return runWithTimeout(ctx, m, lookup)
 	})
 
-	responses = slices.DeleteFunc(responses, func(r response) bool { return !r.ok })
+	// If any shard responded, the errors from the others don't matter.
+	responses = slices.DeleteFunc(responses, func(r response) bool { return !r.received })
 	if len(responses) == 0 {
 		return nil, err
 	}
