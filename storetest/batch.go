@@ -42,7 +42,7 @@ func testBatchCommit(t *testing.T, s batchSuite) {
 			batch[i].Fingerprint = batchFingerprints[i]
 		}
 		tx := s.requireAllNew(t, batch)
-		s.write(t, tx, "label")
+		s.write(t, tx, sampleEffect)
 
 		require.NoError(t, tx.Commit(timeoutCtx(t), nil))
 
@@ -60,12 +60,12 @@ func testBatchCommit(t *testing.T, s batchSuite) {
 		s.requireBatchDuplicates(t, batch, idsOf(batch)...)
 	}
 
-	s.requireEffects(t, "label", "label")
+	s.requireEffects(t, sampleEffect, sampleEffect)
 }
 
 func testBatchRollback(t *testing.T, s batchSuite) {
 	tx := s.requireAllNew(t, batchOf("1", "2", "3"))
-	s.write(t, tx, "label")
+	s.write(t, tx, sampleEffect)
 
 	require.NoError(t, tx.Rollback(timeoutCtx(t)))
 
@@ -76,8 +76,11 @@ func testBatchRollback(t *testing.T, s batchSuite) {
 }
 
 func testBatchDuplicates(t *testing.T, s batchSuite) {
+	const size = 5
 	for _, duplicateIndexes := range [][]int{{0}, {2}, {4}, {1, 3}, {0, 4}, {0, 1, 2, 3, 4}} {
-		batch := batchOf(numberedIDs(fmt.Sprint(duplicateIndexes), 5)...)
+		// The cases share a store, so each needs its own event IDs.
+		prefix := fmt.Sprint(duplicateIndexes)
+		batch := batchOf(numberedIDs(prefix, size)...)
 		var duplicates []string
 		for _, i := range duplicateIndexes {
 			s.process(t, batch[i])
@@ -101,6 +104,7 @@ func testBatchRecords(t *testing.T, s batchSuite) {
 		claim.Topic = fmt.Sprint("orders.", i)
 		claim.Fingerprint = batchFingerprints[i]
 
+		// Mix events that have stored messages with events that have none.
 		if i%2 == 0 {
 			s.process(t, claim,
 				newMessage("a", []byte("label"), map[string]string{"kind": "box"}),
@@ -152,6 +156,8 @@ func testBatchIDsAreBytes(t *testing.T, s batchSuite) {
 	ids := slices.Concat(syntaxIDs, confusableIDs)
 	slices.Sort(ids)
 
+	// Commit every other ID first. A store that confuses one of them with an ID in the other half
+	// reports too many duplicates.
 	var even, odd []string
 	for i, id := range ids {
 		if i%2 == 0 {
@@ -295,7 +301,7 @@ func testBatchDisconnected(t *testing.T, s batchSuite) {
 
 	batch := batchOf("1", "2", "3")
 	tx := s.requireAllNew(t, batch)
-	s.write(t, tx, "label")
+	s.write(t, tx, sampleEffect)
 	require.NoError(t, s.Disconnect(timeoutCtx(t), tx.Raw()))
 
 	err := tx.Commit(timeoutCtx(t), nil)

@@ -21,7 +21,8 @@ type batchSuite struct {
 
 // withBatches adapts a test that needs an [idempotency.BatchStore]. It skips the test if the
 // middleware wouldn't send batches to the store, either because the store has no ClaimBatch of its
-// own or because ClaimBatch reports that it's unsupported.
+// own or because ClaimBatch reports that it's unsupported. A ClaimBatch promoted from an embedded
+// store doesn't count, because it would bypass the wrapper's Claim.
 func withBatches(run func(t *testing.T, s batchSuite)) testFunc {
 	return func(t *testing.T, s *suite) {
 		batches, ok := batch.OwnInterface[idempotency.BatchStore](s.Store)

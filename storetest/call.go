@@ -22,6 +22,9 @@ var callTests = []testCase{
 	{name: "SettledByHand", run: withCallStore(testCallSettled)},
 }
 
+// sampleRequest is the request that [intentOf] uses. It has characters that a store might mangle.
+const sampleRequest = `{"amount":"1\\€\u0000"}`
+
 // callStore is a store that records the calls made by Call.Once, and lets an operator inspect and
 // resolve them.
 type callStore interface {
@@ -51,8 +54,8 @@ func testCallResponse(t *testing.T, store callStore) {
 	requireBegun(t, store, call)
 
 	// The first response wins.
-	requireEndCall(t, store, call, firstResponse, firstResponse)
-	requireEndCall(t, store, call, `"second"`, firstResponse)
+	require.Equal(t, firstResponse, endCall(t, store, call, firstResponse))
+	require.Equal(t, firstResponse, endCall(t, store, call, `"second"`))
 
 	record = requireDenied(t, store, call)
 	require.Equal(t, string(call.Request), string(record.Request))
@@ -66,7 +69,7 @@ func testCallResponse(t *testing.T, store callStore) {
 	require.Equal(t, record, found)
 
 	// A response is stored even if the call has no record.
-	requireEndCall(t, store, intentOf("without an intent"), `null`, `null`)
+	require.Equal(t, `null`, endCall(t, store, intentOf("without an intent"), `null`))
 	require.Equal(t, `null`, string(requireDenied(t, store, intentOf("without an intent")).Answer))
 }
 
@@ -86,11 +89,14 @@ func testCallHolder(t *testing.T, store callStore) {
 	winner.Timeout = 0
 	requireBegun(t, store, winner)
 	requireBegun(t, store, other)
+
+	// Only permitted attempts count: three by the winner and one by the other holder.
 	require.Equal(t, 4, requireDenied(t, store, winner).Attempts)
 }
 
 // raceToBegin has several holders begin the same call concurrently. It checks that the store denies
-// all but one of them, and returns that holder. An error doesn't count as a denial.
+// all but one of them, and returns that holder. An error doesn't count as a denial, so a store that
+// gives the losers an error fails the check.
 func raceToBegin(t *testing.T, store callStore, intent idempotency.CallIntent) string {
 	t.Helper()
 
@@ -132,7 +138,7 @@ func testCallRepeat(t *testing.T, store callStore) {
 	call.Repeat = time.Hour
 	requireBegun(t, store, call)
 	call.Request = []byte(`{"amount":2}`)
-	require.Equal(t, string(intentOf("1").Request), string(requireDenied(t, store, call).Request))
+	require.Equal(t, sampleRequest, string(requireDenied(t, store, call).Request))
 }
 
 func testCallNotExecuted(t *testing.T, store callStore) {
@@ -166,7 +172,7 @@ func testCallNotExecuted(t *testing.T, store callStore) {
 	require.Equal(t, 2, requireDenied(t, store, call).Attempts, "the first attempt may have been executed")
 
 	// It's also kept if it has a response.
-	requireEndCall(t, store, call, `1`, `1`)
+	require.Equal(t, `1`, endCall(t, store, call, `1`))
 	endNotExecuted(other)
 	require.Equal(t, `1`, string(requireDenied(t, store, call).Answer))
 }
@@ -197,7 +203,7 @@ func testOpenCalls(t *testing.T, store callStore) {
 		var keys []string
 		for _, call := range calls {
 			require.True(t, call.IsUnderWay)
-			require.Equal(t, string(intentOf("").Request), string(call.Request))
+			require.Equal(t, sampleRequest, string(call.Request))
 			keys = append(keys, call.String())
 		}
 		return keys
@@ -207,7 +213,7 @@ func testOpenCalls(t *testing.T, store callStore) {
 		requireBegun(t, store, intentOf(key))
 		waitForClockTick()
 	}
-	requireEndCall(t, store, intentOf("answered"), `1`, `1`)
+	require.Equal(t, `1`, endCall(t, store, intentOf("answered"), `1`))
 
 	require.Equal(t, []string{"capture/1", "capture/2"}, list("", anyAge, 10))
 	require.Equal(t, []string{"capture/1"}, list("capture", anyAge, 1), "the oldest")
@@ -218,38 +224,21 @@ func testOpenCalls(t *testing.T, store callStore) {
 // testCallSettled checks the two ways an operator can resolve a call: supplying its response, or
 // forgetting it so that it can be made again.
 func testCallSettled(t *testing.T, store callStore) {
-	const (
-		applied = true
-		ignored = false
-	)
-	requireForgetCall := func(id idempotency.CallID, want bool) {
-		t.Helper()
-		deleted, err := store.ForgetCall(timeoutCtx(t), id)
-		require.NoError(t, err)
-		require.Equal(t, want, deleted)
-	}
-	requireAnswerCall := func(id idempotency.CallID, response string, want bool) {
-		t.Helper()
-		existed, err := store.AnswerCall(timeoutCtx(t), id, []byte(response))
-		require.NoError(t, err)
-		require.Equal(t, want, existed)
-	}
-
 	// Neither method affects a call that hasn't begun.
 	call := intentOf("1")
-	requireForgetCall(call.CallID, ignored)
-	requireAnswerCall(call.CallID, `1`, ignored)
+	require.False(t, forgetCall(t, store, call.CallID))
+	require.False(t, answerCall(t, store, call.CallID, `1`))
 
 	// A call that's in progress can be given a response, but can't be forgotten.
 	requireBegun(t, store, call)
-	requireForgetCall(call.CallID, ignored)
-	requireAnswerCall(call.CallID, `1`, applied)
+	require.False(t, forgetCall(t, store, call.CallID))
+	require.True(t, answerCall(t, store, call.CallID, `1`))
 	require.Equal(t, `1`, string(requireDenied(t, store, call).Answer))
 
 	// The same goes for a call that already has a response.
-	requireAnswerCall(call.CallID, `2`, applied)
+	require.True(t, answerCall(t, store, call.CallID, `2`))
 	require.Equal(t, `2`, string(requireDenied(t, store, call).Answer), "a person may correct an answer")
-	requireForgetCall(call.CallID, ignored)
+	require.False(t, forgetCall(t, store, call.CallID))
 
 	_, err := store.AnswerCall(timeoutCtx(t), call.CallID, []byte(`{`))
 	require.ErrorContains(t, err, "not JSON")
@@ -258,7 +247,7 @@ func testCallSettled(t *testing.T, store callStore) {
 	timedOut := intentOf("2")
 	timedOut.Timeout = 0
 	requireBegun(t, store, timedOut)
-	requireForgetCall(timedOut.CallID, applied)
+	require.True(t, forgetCall(t, store, timedOut.CallID))
 	requireBegun(t, store, timedOut)
 }
 
@@ -266,7 +255,7 @@ func testCallSettled(t *testing.T, store callStore) {
 func intentOf(key string) idempotency.CallIntent {
 	return idempotency.CallIntent{
 		CallID:  idempotency.CallID{Name: "capture", Key: key},
-		Request: []byte(`{"amount":"1\\€\u0000"}`),
+		Request: []byte(sampleRequest),
 		Holder:  "a",
 		Timeout: time.Hour,
 	}
@@ -293,13 +282,31 @@ func requireDenied(t *testing.T, store callStore, call idempotency.CallIntent) *
 	return record
 }
 
-// requireEndCall ends a call with the given response, and checks which response the store keeps.
-func requireEndCall(t *testing.T, store callStore, call idempotency.CallIntent, response, want string) {
+// endCall ends a call with the given response, and returns the response that the store keeps.
+func endCall(t *testing.T, store callStore, call idempotency.CallIntent, response string) string {
 	t.Helper()
 
 	stored, err := store.EndCall(timeoutCtx(t), call, []byte(response))
 	require.NoError(t, err)
-	require.Equal(t, want, string(stored))
+	return string(stored)
+}
+
+// answerCall supplies a call's response as an operator would, and reports whether the call existed.
+func answerCall(t *testing.T, store callStore, id idempotency.CallID, response string) bool {
+	t.Helper()
+
+	existed, err := store.AnswerCall(timeoutCtx(t), id, []byte(response))
+	require.NoError(t, err)
+	return existed
+}
+
+// forgetCall asks the store to delete a call's record, and reports whether it did.
+func forgetCall(t *testing.T, store callStore, id idempotency.CallID) bool {
+	t.Helper()
+
+	deleted, err := store.ForgetCall(timeoutCtx(t), id)
+	require.NoError(t, err)
+	return deleted
 }
 
 // waitForClockTick waits until even a coarse clock has advanced, so that consecutive calls get

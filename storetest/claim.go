@@ -34,15 +34,15 @@ func testCommit(t *testing.T, s *suite) {
 	before := time.Now()
 	tx := s.requireNew(t, claimOf("1"))
 	require.NotNil(t, tx.Raw())
-	s.write(t, tx, "label")
+	s.write(t, tx, sampleEffect)
 	if !s.OneWriter {
 		// The effect must be invisible before the commit.
-		s.requireEffects(t)
+		s.requireNoEffects(t)
 	}
 
 	require.NoError(t, tx.Commit(timeoutCtx(t), nil))
 
-	s.requireEffects(t, "label")
+	s.requireEffects(t, sampleEffect)
 
 	// A redelivery is a duplicate even if it arrives on another topic.
 	other := claimOf("1")
@@ -59,21 +59,22 @@ func testCommit(t *testing.T, s *suite) {
 		}
 	}
 
+	// Ending the transaction again neither undoes nor repeats the effect.
 	require.NoError(t, tx.Rollback(timeoutCtx(t)), "Rollback does nothing after Commit")
 	require.ErrorIs(t, tx.Commit(timeoutCtx(t), nil), idempotency.ErrTxEnded)
-	s.requireEffects(t, "label")
+	s.requireEffects(t, sampleEffect)
 }
 
 func testRollback(t *testing.T, s *suite) {
 	for range 3 {
 		tx := s.requireNew(t, claimOf("1"))
-		s.write(t, tx, "label")
+		s.write(t, tx, sampleEffect)
 
 		require.NoError(t, tx.Rollback(timeoutCtx(t)))
 
 		require.NoError(t, tx.Rollback(timeoutCtx(t)), "a second Rollback does nothing")
 		require.ErrorIs(t, tx.Commit(timeoutCtx(t), nil), idempotency.ErrTxEnded)
-		s.requireEffects(t)
+		s.requireNoEffects(t)
 	}
 
 	s.process(t, claimOf("1"))
@@ -147,7 +148,7 @@ func testFingerprint(t *testing.T, s *suite) {
 
 func testWaitForCommit(t *testing.T, s *suite) {
 	holder := s.requireNew(t, claimOf("1"))
-	s.write(t, holder, "label")
+	s.write(t, holder, sampleEffect)
 	var waiting []<-chan claimResult
 	for range 3 {
 		waiting = append(waiting, s.startBlockedClaim(t, timeoutCtx(t), claimOf("1")))
@@ -160,12 +161,16 @@ func testWaitForCommit(t *testing.T, s *suite) {
 		require.NoError(t, result.err)
 		require.NotNil(t, result.record, "the claim that it waited for is committed")
 	}
-	s.requireEffects(t, "label")
+	s.requireEffects(t, sampleEffect)
 }
 
 func testWaitForRollback(t *testing.T, s *suite) {
+	const (
+		holderEffect = "of the first"
+		waiterEffect = "of the second"
+	)
 	holder := s.requireNew(t, claimOf("1"))
-	s.write(t, holder, "of the first")
+	s.write(t, holder, holderEffect)
 	waiting := s.startBlockedClaim(t, timeoutCtx(t), claimOf("1"))
 
 	require.NoError(t, holder.Rollback(timeoutCtx(t)))
@@ -173,9 +178,9 @@ func testWaitForRollback(t *testing.T, s *suite) {
 	result := await(t, waiting)
 	require.NoError(t, result.err)
 	require.NotNil(t, result.tx, "the claim that it waited for is rolled back")
-	s.write(t, result.tx, "of the second")
+	s.write(t, result.tx, waiterEffect)
 	require.NoError(t, result.tx.Commit(timeoutCtx(t), nil))
-	s.requireEffects(t, "of the second")
+	s.requireEffects(t, waiterEffect)
 }
 
 // testManyDeliveries delivers each event many times from concurrent workers, so there are more
@@ -246,10 +251,10 @@ func testContextEndsWait(t *testing.T, s *suite) {
 	cancel()
 
 	require.Error(t, await(t, waiting).err)
-	s.write(t, holder, "label")
+	s.write(t, holder, sampleEffect)
 	require.NoError(t, holder.Commit(timeoutCtx(t), nil), "the transaction that holds the claim goes on")
 	s.requireDuplicate(t, claimOf("1"))
-	s.requireEffects(t, "label")
+	s.requireEffects(t, sampleEffect)
 }
 
 func testTxOutlivesContext(t *testing.T, s *suite) {

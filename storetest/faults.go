@@ -47,7 +47,7 @@ func testHandlerErrors(t *testing.T, s *suite) {
 
 	for _, err := range handlerErrs {
 		tx := s.requireNew(t, claimOf("1"))
-		s.write(t, tx, "label")
+		s.write(t, tx, sampleEffect)
 
 		require.NoError(t, tx.Rollback(timeoutCtx(t)))
 
@@ -61,14 +61,14 @@ func testAborted(t *testing.T, s *suite) {
 	}
 
 	tx := s.requireNew(t, claimOf("1"))
-	s.write(t, tx, "label")
+	s.write(t, tx, sampleEffect)
 	require.NoError(t, s.Abort(timeoutCtx(t), tx.Raw()))
 
 	err := tx.Commit(timeoutCtx(t), nil)
 
 	require.ErrorIs(t, err, idempotency.ErrRolledBack)
 	require.Equal(t, idempotency.FaultHandler, tx.Fault(err))
-	s.requireEffects(t)
+	s.requireNoEffects(t)
 	s.process(t, claimOf("1"))
 }
 
@@ -139,7 +139,7 @@ func testDisconnected(t *testing.T, s *suite) {
 	// The handler is the first to use it, and doesn't wrap the driver's error.
 	tx = s.requireNew(t, claimOf("1"))
 	require.NoError(t, s.Disconnect(timeoutCtx(t), tx.Raw()))
-	require.Error(t, s.Write(timeoutCtx(t), tx.Raw(), "label"))
+	require.Error(t, s.Write(timeoutCtx(t), tx.Raw(), sampleEffect))
 	_ = tx.Rollback(timeoutCtx(t))
 	require.Equal(t, idempotency.FaultDatabase, tx.Fault(handlerErr), "a statement failed")
 
@@ -166,14 +166,14 @@ func testUseAfterEnd(t *testing.T, s *suite) {
 		require.Error(t, s.Write(timeoutCtx(t), raw, "too late"))
 	}
 
-	s.requireEffects(t)
+	s.requireNoEffects(t)
 }
 
 // testCancelledCommit calls Commit with a canceled context. The store may commit or roll back, but
 // what it returns must not contradict what happened.
 func testCancelledCommit(t *testing.T, s *suite) {
 	tx := s.requireNew(t, claimOf("1"))
-	s.write(t, tx, "label")
+	s.write(t, tx, sampleEffect)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 
@@ -183,11 +183,11 @@ func testCancelledCommit(t *testing.T, s *suite) {
 	require.NoError(t, result.err)
 	if result.record != nil {
 		require.NotErrorIs(t, err, idempotency.ErrRolledBack, "the claim is committed")
-		s.requireEffects(t, "label")
+		s.requireEffects(t, sampleEffect)
 		return
 	}
 
 	require.Error(t, err, "nothing is committed")
 	require.NoError(t, result.tx.Rollback(timeoutCtx(t)))
-	s.requireEffects(t)
+	s.requireNoEffects(t)
 }

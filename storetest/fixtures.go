@@ -26,6 +26,9 @@ const (
 	idNumberWidth = 4
 )
 
+// sampleEffect is what a test passes to [Backend.Write] when the value doesn't matter.
+const sampleEffect = "label"
+
 // confusableIDs lists distinct event IDs that a store might mangle or treat as equal.
 var confusableIDs = []string{
 	// These collide under trimming, numeric conversion or a collation that isn't binary.

@@ -94,6 +94,8 @@ func testProducedOwnership(t *testing.T, s *suite) {
 	}
 }
 
+// testProducedRollback checks that failed attempts leave no messages behind. A store only receives
+// messages in Commit, so the attempt that has some needs [Backend.Abort] to make it roll back.
 func testProducedRollback(t *testing.T, s *suite) {
 	rolledBack := s.requireNew(t, claimOf("1"))
 	require.NoError(t, rolledBack.Rollback(timeoutCtx(t)))
@@ -137,6 +139,10 @@ func testConcurrentDeletes(t *testing.T, s *suite) {
 		instances = 8
 	)
 
+	laterClaim := func(i int) idempotency.Claim {
+		return claimOf(fmt.Sprintf("more %d", i))
+	}
+
 	var keys []idempotency.Key
 	for i := range events {
 		keys = append(keys, claimOf(fmt.Sprint(i)).Key)
@@ -158,7 +164,7 @@ func testConcurrentDeletes(t *testing.T, s *suite) {
 		})
 	}
 	for i := range events {
-		s.process(t, claimOf(fmt.Sprintf("more %d", i)), newMessage("a", nil, nil))
+		s.process(t, laterClaim(i), newMessage("a", nil, nil))
 	}
 	workers.Wait()
 
@@ -167,7 +173,7 @@ func testConcurrentDeletes(t *testing.T, s *suite) {
 	}
 	for i := range events {
 		require.Empty(t, s.requireDuplicate(t, claimOf(fmt.Sprint(i))).Produced)
-		require.Len(t, s.requireDuplicate(t, claimOf(fmt.Sprintf("more %d", i))).Produced, 1)
+		require.Len(t, s.requireDuplicate(t, laterClaim(i)).Produced, 1)
 	}
 }
 

@@ -93,6 +93,12 @@ func (s *suite) requireEffects(t *testing.T, effects ...string) {
 	require.Equal(t, want, got, "committed effects")
 }
 
+func (s *suite) requireNoEffects(t *testing.T) {
+	t.Helper()
+
+	s.requireEffects(t)
+}
+
 // requireStillUsable checks that tx can write the given effects and commit them.
 func (s *suite) requireStillUsable(t *testing.T, tx idempotency.Tx, effects []string) {
 	t.Helper()
