@@ -102,11 +102,11 @@ func (b *batchTest) test() *finding {
 		want = b.replaceSkippedCopy(want)
 	}
 
-	if !b.hasProcessedBoth(want) {
+	if !b.hasCommittedBoth(want) {
 		b.logNotTried(b.description(), "the second event fails even without a batch")
 		return nil
 	}
-	if !hasTwoForOneHandler(want.handledAlone[b.kind]) {
+	if !b.hasOneHandlerSeenBoth(want) {
 		b.logNotTried(b.description(), "Run cannot give a copy another event ID")
 		return nil
 	}
@@ -156,18 +156,24 @@ func (b *batchTest) replaceSkippedCopy(skipped *run) *run {
 	for _, guess := range guessCopiesWithNewID(b.pair.first, eventID) {
 		b.pair.second = guess
 		want = b.playPair(oneByOne, scenario{})
-		if hasTwoForOneHandler(want.handledAlone[b.kind]) && b.hasProcessedBoth(want) {
+		if b.hasOneHandlerSeenBoth(want) && b.hasCommittedBoth(want) {
 			break
 		}
 	}
 	return want
 }
 
-// hasProcessedBoth reports whether a run without a batch committed both events. An ack doesn't
+// hasCommittedBoth reports whether a run without a batch committed both events. An ack doesn't
 // prove that, because parked events are acked too.
-func (b *batchTest) hasProcessedBoth(r *run) bool {
+func (b *batchTest) hasCommittedBoth(r *run) bool {
 	claimsBefore := b.baseline.history[b.pair.index].claimCount()
 	return r.reply == acked && r.tables.claimCount() >= claimsBefore+len(r.handled)
+}
+
+// hasOneHandlerSeenBoth reports whether a run without a batch gave both events to the same handler.
+// Otherwise, they could never share a batch.
+func (b *batchTest) hasOneHandlerSeenBoth(r *run) bool {
+	return hasTwoForOneHandler(r.handledAlone[b.kind])
 }
 
 // hasTwoForOneHandler reports whether any two of the keys belong to the same handler.
@@ -243,7 +249,7 @@ func (b *batchTest) testOrderIsStable(want *run) *finding {
 	}
 
 	opposite := b.reversed().playPair(oneByOne, scenario{})
-	isOrderIrrelevant := b.hasProcessedBoth(opposite) && b.ignored.sameTables(want.tables, opposite.tables)
+	isOrderIrrelevant := b.hasCommittedBoth(opposite) && b.ignored.sameTables(want.tables, opposite.tables)
 	if isOrderIrrelevant {
 		return nil
 	}
@@ -256,6 +262,7 @@ func (b *batchTest) testOrderIsStable(want *run) *finding {
 
 	for range orderRuns {
 		got := b.playPair(inBatch, scenario{})
+		// Only an unordered batch can need an ordering key.
 		diffs, _ := b.confirmedDiffs(want, got)
 		if len(diffs) > 0 {
 			return &finding{
@@ -277,6 +284,7 @@ func (b *batchTest) testCrashes(want, got *run) *finding {
 			continue
 		}
 
+		// A pair that turns out to need an ordering key has no diffs, so it passes.
 		diffs, _ := b.confirmedDiffs(want, withCrash)
 		if len(diffs) > 0 {
 			return &finding{

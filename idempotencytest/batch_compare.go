@@ -75,7 +75,7 @@ func (b *batchTest) confirmUnordered(want, got *run) (diffs []difference, needsO
 	}
 
 	if !b.pair.isCopy {
-		orderMatters := !b.hasProcessedBoth(opposite) || !b.sameOutcome(want, opposite)
+		orderMatters := !b.hasCommittedBoth(opposite) || !b.sameOutcome(want, opposite)
 		if orderMatters {
 			return nil, true
 		}

@@ -72,6 +72,8 @@ func (b *batchTest) sendPair(s *Service, sub subscription, mode deliveryMode) re
 	case <-joinedBatch:
 	case <-firstDone:
 	}
+
+	// A batch uses the probe of its first message, so the second needs none.
 	secondReply := s.send(sub, b.pair.second, nil)
 
 	<-firstDone

@@ -7,6 +7,8 @@ import (
 	"sync"
 )
 
+// These patterns match SQL that begins or ends a transaction. On MySQL, the library adds "and no
+// chain no release" to its COMMIT and ROLLBACK.
 var (
 	beginsTxSQL = regexp.MustCompile(`(?i)(^|;)\s*(begin|start transaction)\b`)
 	endsTxSQL   = regexp.MustCompile(`(?i)(^|;)\s*(commit|end|rollback)( and no chain no release)?\s*(;|$)`)
@@ -36,7 +38,8 @@ var (
 )
 
 // ExecContext implements [driver.ExecerContext]. If there are arguments, it has database/sql
-// prepare the statement instead.
+// prepare the statement instead. The MySQL driver would ask for that by default too, but only after
+// the statement had been recorded.
 func (c *driverConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
 	if len(args) > 0 {
 		return nil, driver.ErrSkip
@@ -169,6 +172,8 @@ func (c *driverConn) intercept(text string, execute func() error) error {
 	return err
 }
 
+// executeLocked calls execute, unless the connection is closed or the statement is meant to fail.
+// stmt is nil if the statement isn't recorded, as during the service's startup.
 func (c *driverConn) executeLocked(stmt *statement, execute func() error) error {
 	if c.isClosed || c.instance.isClosed.Load() {
 		return c.instance.closedErr

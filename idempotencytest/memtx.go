@@ -91,7 +91,7 @@ func (t storeTx) Raw() any {
 	return t.tx
 }
 
-// ClaimedAt returns the time that the committed record will have.
+// ClaimedAt implements [idempotency.TimedTx].
 func (t storeTx) ClaimedAt() time.Time {
 	return t.tx.claimedAt
 }
@@ -112,6 +112,8 @@ func (t storeTx) Commit(ctx context.Context, produced []*message.Message) error 
 			idempotency.ErrRolledBack, tx.abortCause)
 	}
 
+	// Any commit that gets this far uses up the error from FailCommit, even if the transaction has
+	// already ended.
 	injectedErr := tx.store.nextCommitErr
 	tx.store.nextCommitErr = nil
 	copies := copyMessages(produced)

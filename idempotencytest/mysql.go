@@ -74,6 +74,8 @@ func (m *mysql) reserve() error {
 		return err
 	}
 
+	// No other test knows the new name at the end of the list, so the loop always ends with m.name
+	// locked.
 	for _, name := range append(existing, newDatabaseName()) {
 		m.name = name
 

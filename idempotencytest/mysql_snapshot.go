@@ -17,12 +17,14 @@ const killTimeout = time.Minute
 
 // mysqlListTablesSQL returns each table's name, columns and auto-increment column, without
 // generated columns.
-const mysqlListTablesSQL = "select table_name, group_concat(concat('`', column_name, '`') " +
-	`order by ordinal_position),
+const mysqlListTablesSQL = `select table_name, ` + mysqlQuotedColumns + `,
 			max(if(extra = 'auto_increment', column_name, ''))
 		from information_schema.columns join information_schema.tables using (table_schema, table_name)
 		where table_schema = database() and table_type = 'BASE TABLE' and coalesce(generation_expression, '') = ''
 		group by table_name order by table_name`
+
+// mysqlQuotedColumns joins a table's quoted column names with commas.
+const mysqlQuotedColumns = "group_concat(concat('`', column_name, '`') order by ordinal_position)"
 
 // mysqlTable describes a table to save and restore.
 type mysqlTable struct {
@@ -164,6 +166,7 @@ func (m *mysql) resetAutoIncrement(ids idMode) error {
 			continue
 		}
 
+		// The query returns the highest ID, plus the step if the IDs are to advance.
 		query := fmt.Sprintf("select coalesce(max(`%s`), 0) + if(%t, %d, 0) from `%s`",
 			t.autoIncrementColumn, ids == advancedIDs, mysqlAdvancedIDStep, t.name)
 		values, err := queryColumn(m.db, query)
@@ -171,9 +174,9 @@ func (m *mysql) resetAutoIncrement(ids idMode) error {
 			return err
 		}
 
-		// If this ID is taken, the server uses the next free one.
-		firstID := values[0]
-		if err := m.exec(fmt.Sprintf("alter table `%s` auto_increment = %s", t.name, firstID)); err != nil {
+		// With sameIDs, this is the highest ID in use, and the server moves on to the next one.
+		resumeAt := values[0]
+		if err := m.exec(fmt.Sprintf("alter table `%s` auto_increment = %s", t.name, resumeAt)); err != nil {
 			return err
 		}
 	}

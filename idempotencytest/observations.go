@@ -23,7 +23,8 @@ const (
 // error.
 const poisonReasonMetadata = "reason_poisoned"
 
-// observations is the part of a [run] that the service's goroutines report as they work.
+// observations is the part of a [run] that the service's goroutines report as they work. The
+// methods that also need the scenario or the tables, such as [run.handlerStarted], belong to run.
 type observations struct {
 	// mu guards the other fields while the service's goroutines are using them.
 	mu sync.Mutex
@@ -89,12 +90,14 @@ func (o *observations) handlerReturned(err error, failure sqlFailure) {
 	defer o.mu.Unlock()
 
 	o.handlerReturns++
-	if err == nil && failure.statement == nil {
+	hasSucceeded := err == nil && failure.statement == nil
+	if hasSucceeded {
 		return
 	}
 
 	switch {
 	case err == nil:
+		// A statement failed, but the handler swallowed the error.
 		o.swallowed = failure
 		o.handlerErrors = append(o.handlerErrors, explainSwallowedError(failure.statement))
 	case isPendingCall(err.Error()):
@@ -182,6 +185,7 @@ func (o *observations) recordBatch(msgs []*message.Message) {
 	defer o.mu.Unlock()
 
 	for _, msg := range msgs {
+		// Only the middleware forms batches, so each message has a key.
 		key, _ := idempotency.KeyFromContext(msg.Context())
 		o.handledInBatch = append(o.handledInBatch, key)
 	}

@@ -11,6 +11,7 @@ import (
 // run records the outcome of playing one [scenario]. It covers everything from the first delivery
 // to the last, so it spans several instances of the service if one crashes.
 type run struct {
+	// observations has the fields that the service's goroutines write, and the mutex for them.
 	*observations
 
 	scenario scenario
@@ -99,8 +100,9 @@ func (r *run) resetForBatchTest(kind batchKind, sc scenario) {
 	r.pendingCallError = ""
 }
 
-// finishWithOutput stores the run's final tables, and adds the pseudo-tables for its published
-// topics and effects to them. Messages that are still in an outbox count as published.
+// finishWithOutput ends the run of a race or a batch, whose output is compared like rows. It stores
+// the final tables, and adds the pseudo-tables for its published topics and effects to them.
+// Messages that are still in an outbox count as published.
 func (r *run) finishWithOutput(tables snapshot) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -114,11 +116,23 @@ func (r *run) finishWithOutput(tables snapshot) {
 func (r *run) faultTargets() []statement {
 	var targets []statement
 	for _, stmt := range r.statements {
-		if stmt.position != (position{}) {
+		if stmt.isFaultTarget() {
 			targets = append(targets, stmt)
 		}
 	}
 	return targets
+}
+
+// handlerStatements returns the statements that the handlers sent for an event, along with the
+// event's COMMIT.
+func (r *run) handlerStatements(eventIndex int) []statement {
+	var statements []statement
+	for _, stmt := range r.faultTargets() {
+		if stmt.position.eventIndex == eventIndex && (stmt.inHandler || stmt.inEventTx) {
+			statements = append(statements, stmt)
+		}
+	}
+	return statements
 }
 
 // wasInjected reports whether a fault of the given kind actually hit a statement.

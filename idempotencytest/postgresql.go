@@ -121,7 +121,8 @@ func (p *postgresql) reserve(config *pgx.ConnConfig) error {
 }
 
 func (p *postgresql) lockAndEmpty(conn *pgx.Conn) error {
-	// The lock lasts until the connection closes.
+	// Advisory locks are local to a database, so all tests can use the same key. The lock lasts
+	// until the connection closes.
 	var gotLock bool
 	if err := conn.QueryRow(p.ctx, "select pg_try_advisory_lock(0)").Scan(&gotLock); err != nil {
 		return err
@@ -145,12 +146,15 @@ func (p *postgresql) startProxy(rec *recorder) (endpoint, error) {
 		query.Set(name, value)
 	}
 
+	// Encode writes a space as "+", but PostgreSQL's connection URIs only use percent-encoding.
+	rawQuery := strings.ReplaceAll(query.Encode(), "+", "%20")
+
 	dsn := url.URL{
 		Scheme:   "postgres",
 		User:     url.User(p.proxyConfig.User),
 		Host:     proxy.listener.Addr().String(),
 		Path:     "/" + p.proxyConfig.Database,
-		RawQuery: strings.ReplaceAll(query.Encode(), "+", "%20"),
+		RawQuery: rawQuery,
 	}
 	return endpoint{dsn: dsn.String(), close: proxy.close}, nil
 }
@@ -166,6 +170,7 @@ func (p *postgresql) sessionLeaks() ([]string, error) {
 	return leaks, nil
 }
 
+// isWaitingForLock asks the server, so it doesn't need the caller's hint about slow statements.
 func (p *postgresql) isWaitingForLock(bool) bool {
 	// The caller polls, so an error just counts as "not yet".
 	var isWaiting bool

@@ -45,7 +45,9 @@ func (p *postgresql) save() error {
 // transaction.
 func (p *postgresql) buildTriggerSQL() error {
 	// Setting the default is harmless, and fails if the role lacks the privilege.
-	if _, err := p.conn.Exec(p.ctx, "set session_replication_role = default"); err != nil {
+	_, err := p.conn.Exec(p.ctx, "set session_replication_role = default")
+	lacksPrivilege := err != nil
+	if lacksPrivilege {
 		return p.conn.QueryRow(p.ctx, pgBuildTriggerSwitchesSQL).Scan(&p.disableTriggersSQL, &p.enableTriggersSQL)
 	}
 
@@ -129,10 +131,13 @@ func (p *postgresql) readChanged(checksums []string) (snapshot, error) {
 
 // checksums returns a checksum for each of p.tables that doesn't depend on the order of the rows.
 func (p *postgresql) checksums() ([]string, error) {
+	// The checksum is the number of rows and the sum of their hashes. t::text is a whole row, and
+	// the hash's seed is 0.
+	const checksum = "count(*) || ' ' || coalesce(sum(hashtextextended(t::text, 0)), 0)"
+
 	subqueries := make([]string, len(p.tables))
 	for i, t := range p.tables {
-		subqueries[i] = "(select count(*) || ' ' || coalesce(sum(hashtextextended(t::text, 0)), 0) from only " +
-			t.QuotedName + " t)"
+		subqueries[i] = "(select " + checksum + " from only " + t.QuotedName + " t)"
 	}
 
 	var checksums []string

@@ -35,6 +35,7 @@ func (s snapshot) outboxMessages() []publishedMessage {
 		for _, value := range t.sortedValues(envelopeColumn(t)) {
 			var envelope outboxEnvelope
 			if err := json.Unmarshal([]byte(decodeValue(value)), &envelope); err != nil {
+				// A row that isn't an envelope has no topic or payload to compare.
 				continue
 			}
 

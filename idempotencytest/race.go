@@ -39,6 +39,8 @@ func (t *crashTest) testRaceWithCopy(index int) *finding {
 		return nil
 	}
 
+	// Handlers can take their event IDs from different places, so it may take several copies to
+	// reach them all. The two flags only decide what's logged as not tried.
 	var hasCopyFailed, hasReachedAllHandlers bool
 	for race, serial := range t.playCopiesSerially(index) {
 		if !serial.isSecondHandled {
@@ -52,7 +54,7 @@ func (t *crashTest) testRaceWithCopy(index int) *finding {
 		if f := race.testInterleavings(statements, serial); f != nil {
 			return f
 		}
-		if serial.duplicateID == "" {
+		if serial.hasReachedAllHandlers() {
 			hasReachedAllHandlers = true
 		}
 	}
@@ -80,7 +82,7 @@ func (t *crashTest) playCopiesSerially(index int) iter.Seq2[raceTest, serialResu
 		if !yield(race, serial) {
 			return
 		}
-		if serial.duplicateID == "" {
+		if serial.hasReachedAllHandlers() {
 			return
 		}
 
@@ -93,18 +95,6 @@ func (t *crashTest) playCopiesSerially(index int) iter.Seq2[raceTest, serialResu
 			}
 		}
 	}
-}
-
-// handlerStatements returns the statements that the handlers sent for an event, along with the
-// event's COMMIT.
-func (r *run) handlerStatements(eventIndex int) []statement {
-	var statements []statement
-	for _, stmt := range r.faultTargets() {
-		if stmt.position.eventIndex == eventIndex && (stmt.inHandler || stmt.inEventTx) {
-			statements = append(statements, stmt)
-		}
-	}
-	return statements
 }
 
 // hasRoomForRace reports whether another event could interfere between the statements. A single
@@ -184,7 +174,8 @@ func (r raceTest) testInterleavings(statements []statement, serial serialResult)
 func (r raceTest) testGapBefore(stmt statement, serial serialResult) *finding {
 	tables, notTriedReason := r.playConcurrently(stmt.position, serial.duration)
 
-	if tables != nil {
+	hasOverlapped := tables != nil
+	if hasOverlapped {
 		diffs, canCompare := r.diffFromBothOrders(serial.tables, tables)
 		if len(diffs) > 0 {
 			return &finding{

@@ -43,12 +43,20 @@ func (s serialResult) hasAckedBoth() bool {
 	return s.tables != nil
 }
 
+// hasReachedAllHandlers reports whether every handler that ran for the first event also ran for the
+// second.
+func (s serialResult) hasReachedAllHandlers() bool {
+	return s.duplicateID == ""
+}
+
 // playSerially delivers the second event after the first has been acked.
 func (r raceTest) playSerially(ids idMode) serialResult {
 	s := r.prepareForPair(r.pair, scenario{ids: ids})
 	defer s.stop()
 
 	startedAt := time.Now()
+
+	// The list of handled keys only grows, so each event's keys are those added by its delivery.
 	earlierKeys := s.run.handledKeys()
 
 	firstReply := s.deliver(r.pair.first)
@@ -91,9 +99,11 @@ func findDuplicateID(firstKeys, secondKeys []idempotency.Key) string {
 // playConcurrently pauses the first event at the given statement, and delivers the second in the
 // meantime.
 //
-// tables is nil unless the events overlapped and were both processed. notTriedReason is empty only
-// if, in addition, the second event got as far as the database allowed. Both can be set, since a
-// partial overlap may still expose a bug.
+// It returns one of the following:
+//
+//   - Only tables, if the second event got as far as the database allowed during the pause.
+//   - Only notTriedReason, if the events didn't overlap or weren't both processed.
+//   - Both, if the pause ended early, since a partial overlap may still expose a bug.
 func (r raceTest) playConcurrently(at position, serialDuration time.Duration) (tables snapshot, notTriedReason string) {
 	pause := fault{kind: faultPause, at: at, paused: make(chan struct{}), resume: make(chan struct{})}
 	s := r.prepareForPair(r.pair, scenario{fault: pause})
@@ -139,6 +149,7 @@ func (r raceTest) waitUntilDoneOrBlocked(s *Service, replies <-chan reply, seria
 	slowThreshold := minSlowStatement + 2*serialDuration
 
 	return waitUntil(timeout, func() bool {
+		// Leave the reply in the channel for the caller to receive.
 		if len(replies) > 0 {
 			return true
 		}

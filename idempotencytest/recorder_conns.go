@@ -45,7 +45,8 @@ func (r *recorder) connOpened(connID int) {
 	r.conns[connID] = &connState{status: txIdle, isBusy: true}
 }
 
-// connReady records that a connection has finished logging in.
+// connReady records that a connection has finished logging in. That leaves it idle, just like the
+// end of a statement that isn't recorded.
 func (r *recorder) connReady(connID int) {
 	r.statementFinished(connID, nil, txIdle, "")
 }

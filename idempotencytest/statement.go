@@ -25,9 +25,18 @@ var (
 
 	librarySQL = regexp.MustCompile(`\b` + libraryTablesPattern + `\b|` + libraryCallsPattern)
 	claimSQL   = regexp.MustCompile(`(?i)\binsert into \S*\bidempotency_claim\b`)
+
+	// controlSQL matches a statement that starts by controlling the transaction or the session.
 	controlSQL = regexp.MustCompile(`(?i)^(begin|start|commit|end|rollback|savepoint|release|pragma|set|do)\b`)
-	commitSQL  = regexp.MustCompile(`(?i)(^|; )(commit|end)( and no chain no release)?$`)
-	selectSQL  = regexp.MustCompile(`(?i)^select\b`)
+
+	// commitSQL matches a statement that ends with a commit. The optional suffix is what the
+	// library sends on MySQL.
+	commitSQL = regexp.MustCompile(`(?i)(^|; )(commit|end)( and no chain no release)?$`)
+
+	// selectSQL matches only a statement that starts with SELECT.
+	selectSQL = regexp.MustCompile(`(?i)^select\b`)
+
+	// readingSQL and writingSQL match anywhere in a statement, including a subquery or a DO block.
 	readingSQL = regexp.MustCompile(`(?i)\b(select|call|perform)\b`)
 	writingSQL = regexp.MustCompile(`(?i)\b(insert|update|delete|merge|replace)\b`)
 )
@@ -74,6 +83,11 @@ func (s statement) accessesServiceData() bool {
 // writesOutsideEventTx reports whether the statement may be a write that no claim protects.
 func (s statement) writesOutsideEventTx() bool {
 	return !s.inEventTx && s.accessesServiceData() && !selectSQL.MatchString(s.text)
+}
+
+// isFaultTarget reports whether a later run can inject a fault at the statement.
+func (s statement) isFaultTarget() bool {
+	return s.position != (position{})
 }
 
 func (s statement) isCommit() bool {
