@@ -2,7 +2,6 @@ package operator
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -77,6 +76,8 @@ func prepareDiscardKey(ctx context.Context, store Store, c *change) error {
 	}
 
 	return withParking(store, func(table *parking.Table) error {
+		// The queue is stored even after an error, because withParking may ignore that error and
+		// let the change go ahead.
 		queue, err := readKeyQueue(ctx, table, c.Parked)
 		c.keyQueue = queue
 		c.Question = "Discard this event and the " + display.Count(queue.countBehind()) + " behind it?"
@@ -91,47 +92,7 @@ func applyDiscardKey(ctx context.Context, store Store, c *change) (bool, error) 
 		return table.Discard(ctx, seen...)
 	})
 
-	// If the table became unavailable before anything was discarded, the change is reported as
-	// stale.
+	// Losing access to the parking table isn't reported as an error. If nothing was discarded by
+	// then, changed is false, and the user is told that the target has changed.
 	return changed, ignoreUnsupported(err)
-}
-
-// keyQueue is a parked event and all the events with the same ordering key that are waiting behind
-// it.
-type keyQueue struct {
-	// numbers is in ascending order, starting with the event itself.
-	numbers []int64
-
-	// token has the format described at [isSameGroup]. Its cutoff is the last number, since any
-	// event that is parked later gets a higher one.
-	token string
-}
-
-// readKeyQueue pages through the events behind first. After an error, it returns those that it has
-// read so far.
-func readKeyQueue(ctx context.Context, table *parking.Table, first *parkedEvent) (*keyQueue, error) {
-	numbers := []int64{first.ID}
-	for {
-		last := numbers[len(numbers)-1]
-
-		behind, err := table.List(ctx, parking.Query{SameKeyAs: first.ID, After: last, Limit: maxParked})
-		if len(behind) == 0 {
-			token := fmt.Sprintf("key.%d.%s", last, first.digest())
-			return &keyQueue{numbers: numbers, token: token}, err
-		}
-
-		for _, event := range behind {
-			numbers = append(numbers, event.ID)
-		}
-	}
-}
-
-func (q *keyQueue) countBehind() int64 {
-	return int64(len(q.numbers) - 1)
-}
-
-// coveredBy returns the numbers of the events that were already parked when token was issued.
-func (q *keyQueue) coveredBy(token string) []int64 {
-	cutoff := parseNumber(tokenCutoff(token))
-	return filter(q.numbers, func(number int64) bool { return number <= cutoff })
 }

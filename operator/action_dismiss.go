@@ -60,6 +60,7 @@ func prepareDismiss(ctx context.Context, store Store, c *change) error {
 }
 
 func applyDismiss(ctx context.Context, store Store, c *change) (bool, error) {
+	// The store has a failure log, or prepareDismiss would have found nothing.
 	return failureLogOf(store).ForgetFailure(ctx, c.Failure.Key)
 }
 

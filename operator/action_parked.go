@@ -12,6 +12,7 @@ func prepareParkedEvent(ctx context.Context, store Store, c *change) error {
 	err := withParking(store, func(table *parking.Table) error {
 		event, err := findParked(ctx, table, parseNumber(c.ID))
 		if event == nil || !event.belongsTo(c.Owner) {
+			// Unless the query failed, err is nil, and the missing event is reported below.
 			return err
 		}
 

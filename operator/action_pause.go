@@ -105,7 +105,7 @@ func prepareResume(ctx context.Context, store Store, c *change) error {
 }
 
 // pauseHistory names the users who may be relying on the current pause, because they asked for it
-// or deleted claims during it.
+// or deleted claims during it. It lists at most [perPage] changes, oldest first.
 func pauseHistory(ctx context.Context, store Store, subscriberID string, pausedAt time.Time) string {
 	ctx, cancel := context.WithTimeout(ctx, sectionTimeout)
 	defer cancel()
@@ -134,15 +134,20 @@ func applyResume(ctx context.Context, store Store, c *change) (bool, error) {
 
 	cleanupErr := deleteRunningMarkers(ctx, store, c.Owner)
 
-	// The pause has ended even if the cleanup failed, so the change is recorded either way.
+	// The pause has ended even if the cleanup failed, so the change is recorded either way. The
+	// audited wrapper would skip the record after an error. A resume needs no ID, so c.ID is
+	// normally empty.
 	saveAuditRecord(ctx, store, c.ID, audit.Subject{SubscriberID: c.Owner, EventID: c.ID})
 	return true, cleanupErr
 }
 
 // deleteRunningMarkers removes the "still running" markers of instances that died during a pause.
 func deleteRunningMarkers(ctx context.Context, store Store, subscriberID string) error {
+	beginningOfTime := time.Unix(0, 0)
+
+	// Gather is used only to reach every shard, so there are no results to collect.
 	deleteMarkers := func(ctx context.Context, db stores.Database) ([]struct{}, error) {
-		_, err := db.Queries.ForgetSince(ctx, pause.RunningPrefix+subscriberID, time.Unix(0, 0))
+		_, err := db.Queries.ForgetSince(ctx, pause.RunningPrefix+subscriberID, beginningOfTime)
 		return nil, err
 	}
 	_, err := stores.Gather(ctx, store, allShards, deleteMarkers)

@@ -51,6 +51,8 @@ var skipAction = action{
 	apply:   applySkip,
 }
 
+// prepareSkip checks that the event can be skipped. Only one caution is shown: that of a parked
+// event replaces that of an unknown handler, which replaces that of an unknown event ID.
 func prepareSkip(ctx context.Context, store Store, c *change) error {
 	if err := checkSkippable(ctx, store, c.claimKey()); err != nil {
 		return err
@@ -58,7 +60,7 @@ func prepareSkip(ctx context.Context, store Store, c *change) error {
 	c.IsSkip = true
 
 	// An unknown event ID is no reason to refuse, since the crashing handler may be the event's
-	// only one.
+	// only one. The query only decides on a caution, so its error is ignored.
 	otherClaims, err := store.Find(ctx, c.ID)
 	if err == nil && len(otherClaims) == 0 {
 		c.Caution = "No other handler has processed this event ID. Check that it is the whole ID from the log."
@@ -93,7 +95,9 @@ func checkSkippable(ctx context.Context, store Store, key idempotency.Key) error
 	return err
 }
 
-// prepareSkipOfParked sets c.Parked if the event to skip turns out to be parked.
+// prepareSkipOfParked sets c.Parked if the event to skip turns out to be parked. A skip also works
+// without access to the parking tables. Any other query error is returned only if no event was
+// read.
 func prepareSkipOfParked(ctx context.Context, store Store, c *change) error {
 	events, err := listParkedUnder(ctx, store, c.claimKey())
 	if isParkingForbidden(err) {
@@ -169,6 +173,7 @@ func claimAsSkipped(ctx context.Context, store Store, c *change) (bool, error) {
 		return false, errCannotClaim
 	}
 
+	// A topic that consists of just this prefix marks the claim as a skip. See claimOutcome.
 	tx, _, err := claimer.Claim(ctx, idempotency.Claim{Key: c.claimKey(), Topic: parked.DiscardedPrefix})
 	if err != nil {
 		return false, err
@@ -214,7 +219,8 @@ func explainLostSkip(ctx context.Context, store Store, key idempotency.Key) erro
 	}
 }
 
-// isLockWaitError reports whether the server aborted a statement that was waiting for a lock.
+// isLockWaitError reports whether the server aborted a statement that was waiting for a lock. It
+// accepts unclear faults because they include statement timeouts, which a lock can cause.
 func isLockWaitError(err error) bool {
 	return sqlstate.IsLockTimeout(err) ||
 		drivers.IsDeadlock(err) ||

@@ -29,7 +29,8 @@ var (
 
 	errCannotClaim = fmt.Errorf("%w: this store cannot write claims; give its wrapper the method Unwrap", errRefused)
 
-	// These two begin a sentence, which the error that wraps them completes.
+	// The CLI and the web UI match these two with [errors.Is], to show the form again or to hide
+	// the stored answer. Each begins a sentence that [change.checkConfirmation] completes.
 	errBadAnswer       = fmt.Errorf("%w, because the answer", errRefused)
 	errAlreadyAnswered = fmt.Errorf("%w: the call already has", errRefused)
 )
@@ -149,6 +150,10 @@ func (c *change) execute(ctx context.Context, store Store, confirmed confirmatio
 	})
 }
 
+// checkConfirmation returns an error unless the user's confirmation covers the change.
+//
+// A call's answer is checked twice. A malformed answer is always refused. One with unusual fields
+// is refused only if nothing else is wrong, and the user can override that.
 func (c *change) checkConfirmation(confirmed confirmation) error {
 	seen := confirmed.seenVersion
 

@@ -1,16 +1,12 @@
 package operator
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"log/slog"
-	"slices"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
-	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 // forgetSinceName is how the CLI's forget --since appears in the audit log. It has no entry in
@@ -88,73 +84,4 @@ func saveAuditRecordIn(ctx context.Context, db stores.Database, subject audit.Su
 	if err := db.Audit.Save(ctx, author, subject); err != nil {
 		author.OnSaveError([]audit.Subject{subject}, err)
 	}
-}
-
-// logChange writes the outcome of a request to the application log. details are further key-value
-// pairs, from [change.logDetails].
-func logChange(ctx context.Context, store Store, user string, req changeRequest, err error, details ...any) {
-	level := slog.LevelInfo
-	if err != nil {
-		level = slog.LevelError
-	}
-
-	args := []any{"user", user, "action", req.ActionName, "of", req.Owner, "id", req.ID, "error", err}
-	if kind := actions[req.ActionName].kind; kind != kindCall && kind != kindOutbox {
-		args = append(args, "subscriber", req.Owner)
-	}
-	args = append(args, details...)
-
-	loggerOf(store).Log(ctx, level, "idempotency: operator made a change", args...)
-}
-
-func (c *change) logDetails() []any {
-	var args []any
-	if c.NeedsAnswer {
-		args = append(args, "answer", c.Answer, "previous_answer", string(c.Call.Answer))
-	}
-	if c.Parked != nil {
-		args = append(args, "event_id", c.Parked.EventID)
-	}
-	if c.OutboxMessage != nil {
-		args = append(args, "event_id", c.OutboxMessage.ID())
-	}
-	if c.isBulk() {
-		args = append(args, "events", c.execution.events, "token", c.execution.token)
-	}
-	return args
-}
-
-// listChanges returns a handler's audit records, newest first. The limit applies to each shard.
-func listChanges(ctx context.Context, store Store, subscriberID string, limit int) ([]audit.Change, error) {
-	list := func(ctx context.Context, db stores.Database) ([]audit.Change, error) {
-		return db.Audit.List(ctx, subscriberID, limit)
-	}
-	changes, err := stores.Gather(ctx, store, allShards, list)
-
-	slices.SortStableFunc(changes, func(a, b audit.Change) int { return b.ChangedAt.Compare(a.ChangedAt) })
-	return changes, err
-}
-
-// auditSentence returns a sentence such as "ann discarded the event for shipping at 2026-01-02
-// 03:04:05 UTC."
-func auditSentence(record audit.Change) string {
-	// The record may come from a later release that has more actions.
-	phrase := "ran " + display.Line(record.Action)
-	if known, ok := actions[record.Action]; ok {
-		phrase = known.auditPhrase
-	}
-
-	text := authorName(record) + " " + phrase
-	if record.SubscriberID != "" {
-		text += " for " + display.Line(record.SubscriberID)
-	}
-	text += " at " + display.ExactTime(record.ChangedAt)
-	if record.Position != "" {
-		text += " (" + display.Line(record.Position) + ")"
-	}
-	return text + "."
-}
-
-func authorName(record audit.Change) string {
-	return cmp.Or(display.Line(record.User), "Somebody")
 }

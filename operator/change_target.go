@@ -14,6 +14,8 @@ import (
 // the fields that it needs. This isn't an interface, because the actions and the confirmation page
 // work with each type's own fields.
 type target struct {
+	// At most one of these is set. Record is an event's claim, and Parking counts all of a
+	// handler's parked events.
 	Record        *idempotency.Record
 	Failure       *failure
 	Call          *call
@@ -41,6 +43,7 @@ type target struct {
 // Version identifies the target's current state, like an ETag. For a set of events, it's a token
 // that selects the current members. It's never empty.
 func (t *target) Version() string {
+	// keyQueue and Correction must come before Parked, which is set along with them.
 	switch {
 	case t.ParkedGroup != nil:
 		return t.ParkedGroup.Token
@@ -63,6 +66,7 @@ func (t *target) Version() string {
 	case t.OutboxMessage != nil:
 		return digestValues(t.OutboxMessage.Stamp)
 	default:
+		// There is no state to compare for retry-all, or for skipping an event that isn't parked.
 		return digest(nil)
 	}
 }

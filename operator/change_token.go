@@ -5,9 +5,24 @@ import (
 	"strings"
 )
 
-// isSameGroup reports whether two tokens differ at most in their cutoff. Every token has the form
-// "name.cutoff.group", where the cutoff excludes the events that joined the group after the token
-// was issued.
+// checkToken returns an error unless token was issued for the change's group or ordering key.
+//
+// A token limits a bulk change to the events that the user saw. It comes from a [parkedGroup], a
+// [failureGroup] or a [keyQueue], and has the form "name.cutoff.group". The outer parts identify
+// the set of events, and the cutoff excludes those that joined it later. An outdated token is
+// therefore accepted, because the action leaves the newer events alone.
+func (c *change) checkToken(token string) error {
+	if token == "" {
+		return errStale
+	}
+	if !isSameGroup(token, c.Version()) {
+		return fmt.Errorf("%w: the token is not from this group or ordering key; look at it again", errRefused)
+	}
+	return nil
+}
+
+// isSameGroup reports whether two tokens differ at most in their cutoff. A token that the user
+// entered may have any number of parts.
 func isSameGroup(a, b string) bool {
 	partsA := strings.Split(a, ".")
 	partsB := strings.Split(b, ".")
@@ -24,16 +39,4 @@ func tokenCutoff(token string) string {
 	_, afterName, _ := strings.Cut(token, ".")
 	cutoff, _, _ := strings.Cut(afterName, ".")
 	return cutoff
-}
-
-// checkToken accepts an outdated token for the right group, because the action then leaves the
-// newer events alone.
-func (c *change) checkToken(token string) error {
-	if token == "" {
-		return errStale
-	}
-	if !isSameGroup(token, c.Version()) {
-		return fmt.Errorf("%w: the token is not from this group or ordering key; look at it again", errRefused)
-	}
-	return nil
 }

@@ -116,10 +116,13 @@ func (c *cli) dispatchChange(ctx context.Context, command string, args []string)
 	act, isAction := actions[command]
 	req := changeRequest{ActionName: command, Owner: argAt(args, 0), ID: argAt(args, 1)}
 
+	// For an unknown command, act is the zero action, which accepts no token.
 	if err := c.flags.checkToken(act); err != nil {
 		return err
 	}
 
+	// An empty --since still selects runForgetSince, which refuses it as an invalid time. Anywhere
+	// else, only a nonempty value is refused.
 	if command == forgetName && c.flags.hasSince && len(args) == 1 {
 		return c.runForgetSince(ctx, req.Owner)
 	}

@@ -35,6 +35,7 @@ func (c *cli) runChange(ctx context.Context, req changeRequest) error {
 // the request as the user entered it.
 func (c *cli) confirmAndExecute(ctx context.Context, typed changeRequest, prepared *change) error {
 	if prepared.Caution != "" {
+		// A sentence that was appended to an empty caution starts with a space.
 		fmt.Fprintln(c.out, strings.TrimSpace(prepared.Caution))
 	}
 

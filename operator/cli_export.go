@@ -58,7 +58,8 @@ func (c *cli) runExport(ctx context.Context, nameOrID, groupID string) error {
 	})
 }
 
-// exporter streams the elements of an export, keeping only one message in memory at a time.
+// exporter streams the elements of an export, keeping only one message in memory at a time. It
+// opens the JSON array with the first element, and leaves closing it to [cli.runExport].
 type exporter struct {
 	store      Store
 	out        io.Writer
@@ -66,7 +67,8 @@ type exporter struct {
 	groupID    string
 	noPayloads bool
 
-	// wroteFailed and wroteParked say which kinds of events have been written so far.
+	// wroteFailed and wroteParked say which kinds of events have been written so far. A failed
+	// write counts too.
 	wroteFailed bool
 	wroteParked bool
 }
@@ -78,7 +80,8 @@ func (e *exporter) writeEvents(ctx context.Context) error {
 	return e.writeAllParked(ctx)
 }
 
-// writeFailures writes as many failed events as it can, and returns the first error.
+// writeFailures writes as many failed events as it can, and returns the first error. Every failure
+// has a group, so it writes none for [anyGroup].
 func (e *exporter) writeFailures(ctx context.Context) error {
 	group, firstErr := findFailureGroup(ctx, e.store, e.nameOrID, e.groupID, noRowLimit)
 
@@ -112,6 +115,8 @@ func (e *exporter) writeAllParked(ctx context.Context) error {
 
 	query := parking.Query{Name: name, Group: e.groupID, Limit: maxParked}
 	for {
+		// If a query fails after returning some rows, the next one resumes behind them, so only the
+		// error of an empty page is returned.
 		events, err := queryWithTimeout(ctx, exportTimeout, func(ctx context.Context) ([]parkedEvent, error) {
 			return listParked(ctx, table, query)
 		})

@@ -7,7 +7,7 @@ import (
 )
 
 // statusJSON is the output of status --json. Scripts depend on its field names, and on those of the
-// types that it contains.
+// types that it contains. HasClosedOutbox means that the database role may not read an outbox.
 type statusJSON struct {
 	UncertainCalls  []call
 	Failed          []failure

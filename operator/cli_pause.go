@@ -82,6 +82,7 @@ func waitUntilStopped(ctx context.Context, store Store, subscriberID string) (*p
 		case time.Since(idleSince) >= limits.PauseIdleTime:
 			return paused, nil
 		case idleSince.Sub(startedAt) > stopTimeout:
+			// The handler was still active after the timeout.
 			return nil, errors.New("the handler is paused, but has not stopped yet; " +
 				"its events still run, or the database is locked")
 		}

@@ -29,6 +29,7 @@ type printer struct {
 }
 
 // printField escapes a value and prints it with its label. It prints nothing if the value is empty.
+// Line breaks are kept, so pass a value through [display.Line] first to keep it on one line.
 func (p printer) printField(label, value string) {
 	p.printEscapedField(label, display.Lines(display.MaxPayload, value))
 }

@@ -31,14 +31,16 @@ func cleanEdited(text, old []byte) (cleaned []byte, problem string) {
 		return text, ""
 	}
 
-	if !isJSONDocument(old) && !isJSONDocument(text) {
+	isJSON := isJSONDocument(old) || isJSONDocument(text)
+	if !isJSON {
 		return text, lineBreakProblem(text, old)
 	}
 
-	if len(finalBreaks(old)) == 0 {
-		return bytes.TrimRight(text, "\r\n"), ""
+	hadFinalBreak := len(finalBreaks(old)) > 0
+	if hadFinalBreak {
+		return text, ""
 	}
-	return text, ""
+	return bytes.TrimRight(text, "\r\n"), ""
 }
 
 // encodingProblem says what is wrong with the encoding of text, or returns "". It accepts any flaw

@@ -76,16 +76,18 @@ func (g failureGroup) Errors() parked.Errors {
 }
 
 // token identifies the group's current members by their count and the time of the newest failure.
-// See [isSameGroup] for the format.
+// See [change.checkToken] for the format. The subscriber ID is hex-encoded, since it may contain
+// dots.
 func (g failureGroup) token() string {
 	newest := g[0]
 	return fmt.Sprintf("%x.%d-%d.%s", newest.SubscriberID, newest.FailedAt.UnixNano(), len(g), newest.Group)
 }
 
-// coveredBy returns the events that were already in the group when token was issued.
+// coveredBy returns the events that were already in the group when token was issued. A malformed
+// token covers none.
 func (g failureGroup) coveredBy(token string) []failure {
 	var (
-		subscriberID string
+		subscriberID string // Only skipped over, since checkToken has compared it.
 		cutoff       int64
 		count        int64
 	)

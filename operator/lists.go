@@ -16,7 +16,7 @@ const (
 	perPage = 20
 
 	// maxItems is how many items are read beyond the current page, in order to count and search
-	// them.
+	// them. It also limits queries that have no pages.
 	maxItems = 10_000
 )
 

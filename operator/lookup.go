@@ -11,7 +11,7 @@ import (
 const noPayload = 0
 
 // finder runs one lookup for the CLI or the web UI. Lookups don't fail: any errors are part of the
-// result.
+// result. They accumulate in the shared [sectionReader], so each lookup needs a new finder.
 type finder struct {
 	*sectionReader
 
@@ -50,7 +50,8 @@ func (f finder) lookupExact(ctx context.Context, id string) *lookupResult {
 }
 
 // lookupParked finds a parked event by its number, which works even if its event ID is missing or
-// shared. If no event has that number, it tries each of fallbackEventIDs.
+// shared. If no event has that number, it tries each of fallbackEventIDs. Only a match by number
+// includes audit records.
 func (f finder) lookupParked(ctx context.Context, numberText string, fallbackEventIDs ...string) *lookupResult {
 	var exact exactMatch
 	if number := parseNumber(numberText); number > 0 {
@@ -62,15 +63,8 @@ func (f finder) lookupParked(ctx context.Context, numberText string, fallbackEve
 		eventID := exact.Parked[0].EventID
 		title = eventID
 		exact.Changes = f.readChanges(ctx, eventID, eventID)
-	}
-
-	for _, eventID := range fallbackEventIDs {
-		if len(exact.Parked) > 0 {
-			break
-		}
-		if eventID != "" {
-			exact.parkedMatch = f.readParkedMatch(ctx, parking.Query{EventID: eventID})
-		}
+	} else {
+		exact.parkedMatch = f.readFirstParkedMatch(ctx, fallbackEventIDs)
 	}
 
 	return &lookupResult{
@@ -84,6 +78,22 @@ func (f finder) lookupParked(ctx context.Context, numberText string, fallbackEve
 		},
 		notFoundText: "No parked event matches. It may have been processed or discarded.",
 	}
+}
+
+// readFirstParkedMatch returns the parked events for the first of eventIDs that has any.
+func (f finder) readFirstParkedMatch(ctx context.Context, eventIDs []string) parkedMatch {
+	for _, eventID := range eventIDs {
+		// A query for an empty ID would match every event.
+		if eventID == "" {
+			continue
+		}
+
+		match := f.readParkedMatch(ctx, parking.Query{EventID: eventID})
+		if len(match.Parked) > 0 {
+			return match
+		}
+	}
+	return parkedMatch{}
 }
 
 // lookupGroup finds a handler's failed and parked events that belong to one error group.

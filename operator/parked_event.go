@@ -20,7 +20,8 @@ var parkedStateLabels = map[parking.State]string{
 // set.
 //
 // Event.ID is called the event's number throughout this package, to tell it apart from the event
-// ID.
+// ID. Event.IsAside marks an event that doesn't block its ordering key, such as one that reuses an
+// event ID.
 type parkedEvent struct {
 	parking.Event
 

@@ -70,6 +70,7 @@ func listParkedGroups(ctx context.Context, table *parking.Table, page int) ([]pa
 		return groups, err
 	}
 
+	// shown is a subslice, so the loop updates groups.
 	shown := onPage(groups, page)
 	for i, group := range shown {
 		if group.Events != 1 {

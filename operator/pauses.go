@@ -34,6 +34,8 @@ type pausedHandler struct {
 	// RunningAt is when an instance last reported that it still had events running.
 	RunningAt time.Time `json:",omitzero"`
 
+	// LastProcessed is when the handler last processed an event. [pausesIn] sets it to the time of
+	// the newest claim, and [readLastProcessed] refines that by ignoring discards and skips.
 	LastProcessed time.Time `json:",omitzero"`
 }
 
@@ -89,6 +91,7 @@ func findPause(ctx context.Context, store Store, subscriberID string) (*pausedHa
 	// statistics.
 	record, err := store.Lookup(ctx, pauseKey(subscriberID))
 	if record == nil {
+		// Either the lookup failed, or err is nil and the handler isn't paused.
 		return nil, err
 	}
 

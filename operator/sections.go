@@ -26,7 +26,9 @@ type sectionReader struct {
 	missing []string
 
 	// lastParkingErr is the result of the latest query on the parking tables. It includes
-	// permission errors, which [readParkingSection] doesn't add to missing.
+	// permission errors, which [readParkingSection] doesn't add to missing. A missing privilege
+	// fails query after query, so it's kept here for [sectionReader.reportForbiddenParking] to
+	// report once.
 	lastParkingErr error
 }
 

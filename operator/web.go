@@ -102,6 +102,7 @@ func (ui *webUI) route(r *http.Request, visitor visitor) view {
 		if !visitor.MayCorrect {
 			return messageView(http.StatusForbidden, "This page does not correct events.", noCorrectionsText)
 		}
+		// A payload can exceed the size limit for forms, and PostFormValue would hide that error.
 		if err := r.ParseForm(); err != nil {
 			return messageView(http.StatusRequestEntityTooLarge, "Nothing was changed.", formTooLargeText)
 		}
@@ -127,6 +128,8 @@ func (ui *webUI) serveReadOnly(r *http.Request, visitor visitor) view {
 		v.Title = eventName(result.Text)
 		v.Search = query.Get(paramEvent)
 		v.Found = result
+
+		// The template renders all lists from Status, including those of a lookup.
 		v.Status = &status{lists: result.Lists}
 		return v
 	}

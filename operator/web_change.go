@@ -11,6 +11,14 @@ import (
 // abort a request after a minute. The confirmation page in web_page.html quotes this value.
 const webSkipTimeout = 50 * time.Second
 
+// These are the fields of the confirmation forms in the templates.
+const (
+	fieldAnswer  = "answer"  // A call's response, or a corrected payload.
+	fieldSeen    = "seen"    // The version of the target that the user saw.
+	fieldAnyway  = "anyway"  // Set if the user insists on an unusual answer.
+	fieldPreview = "preview" // Identifies the diff that the user saw.
+)
+
 // serveChange makes a change if the request is a POST, and otherwise asks for confirmation. The
 // caller has checked the visitor's permissions.
 func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
@@ -22,7 +30,7 @@ func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 		ActionName: query.Get(paramAction),
 		Owner:      query.Get(paramOwner),
 		ID:         query.Get(paramID),
-		Answer:     r.PostFormValue("answer"),
+		Answer:     r.PostFormValue(fieldAnswer),
 	}
 
 	prepared, err := prepareChange(ctx, ui.store, req)
@@ -43,13 +51,15 @@ func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 	return ui.submitChange(r, visitor, req, prepared)
 }
 
+// submitChange executes and logs a change. req is the request as it was submitted, whereas
+// preparing it may have replaced the Owner with the handler's parking name.
 func (ui *webUI) submitChange(r *http.Request, visitor visitor, req changeRequest, prepared *change) view {
 	ctx := r.Context()
 
 	err := prepared.execute(ctx, ui.store, confirmation{
 		user:                 visitor.name,
-		seenVersion:          r.PostFormValue("seen"),
-		acceptsUnusualAnswer: r.PostFormValue("anyway") != "",
+		seenVersion:          r.PostFormValue(fieldSeen),
+		acceptsUnusualAnswer: r.PostFormValue(fieldAnyway) != "",
 		skipTimeout:          webSkipTimeout,
 	})
 	logChange(ctx, ui.store, visitor.name, req, err, prepared.logDetails()...)

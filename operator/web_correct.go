@@ -39,17 +39,18 @@ func (ui *webUI) serveCorrection(r *http.Request, visitor visitor, prepared *cha
 		return v
 	}
 
-	// Browsers submit every line break as CRLF.
+	// The edited payload arrives in the same form field as a call's answer. Browsers submit every
+	// line break as CRLF.
 	form.setText(strings.ReplaceAll(prepared.Answer, "\r\n", "\n"))
 
-	if r.PostFormValue("seen") != prepared.Version() {
+	if r.PostFormValue(fieldSeen) != prepared.Version() {
 		return withFormError(v, errStale)
 	}
 	if err := form.validate(maxFormPayloadBytes); err != nil {
 		return withFormError(v, err)
 	}
 
-	hasSeenDiff := r.PostFormValue("preview") == form.PreviewToken()
+	hasSeenDiff := r.PostFormValue(fieldPreview) == form.PreviewToken()
 	if !hasSeenDiff {
 		return v
 	}
@@ -74,6 +75,7 @@ func withFormError(v view, err error) view {
 // correctionForm edits a correction in a text area. Compact JSON is indented for editing, and
 // compacted again for saving.
 type correctionForm struct {
+	// correction is shared with the prepared change, which therefore saves what the form sets.
 	*correction
 
 	// Text is the content of the text area.

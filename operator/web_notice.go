@@ -81,6 +81,7 @@ func readNotice(ctx context.Context, store Store, query url.Values) notice {
 		return retry
 	}
 
+	// A missing or unknown name gives the zero action, whose notice is empty.
 	act := actions[query.Get(paramDone)]
 	if act.undo != nil && query.Has(paramUnverified) {
 		hint := " If you made a typo, take it back with " + act.undo.button + " on the mistyped entry only."
@@ -116,6 +117,8 @@ func readRetryNotice(ctx context.Context, store Store, query url.Values) notice 
 	return progress
 }
 
+// readSingleRetry reports the progress of one event's retry. If only the event's claim can't be
+// read, it returns a usable notice along with the error.
 func readSingleRetry(ctx context.Context, store Store, table *parking.Table, query url.Values) (notice, error) {
 	event, err := findParked(ctx, table, parseNumber(query.Get(paramParked)))
 	if err != nil {

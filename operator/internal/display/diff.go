@@ -6,6 +6,9 @@ const (
 	// contextLines is the number of unchanged lines shown before and after a change.
 	contextLines = 2
 
+	// contextBytes is how much of a long line is shown before its first difference.
+	contextBytes = MaxSummary
+
 	// changeChunkLines is the number of lines taken from each payload when the end of a change is
 	// too far ahead to find. A long change is therefore shown in several chunks.
 	changeChunkLines = 20
@@ -157,6 +160,6 @@ func excerpt(line []byte, firstDifference int) string {
 		return escape(Truncate(line, MaxLine))
 	}
 
-	omitted := len(prefix(line, firstDifference-MaxSummary))
+	omitted := len(prefix(line, firstDifference-contextBytes))
 	return "(" + Plural(omitted, "byte") + " left out) … " + escape(Truncate(line[omitted:], MaxLine))
 }

@@ -1,0 +1,46 @@
+package operator
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+// listChanges returns a handler's audit records, newest first. The limit applies to each shard.
+func listChanges(ctx context.Context, store Store, subscriberID string, limit int) ([]audit.Change, error) {
+	list := func(ctx context.Context, db stores.Database) ([]audit.Change, error) {
+		return db.Audit.List(ctx, subscriberID, limit)
+	}
+	changes, err := stores.Gather(ctx, store, allShards, list)
+
+	slices.SortStableFunc(changes, func(a, b audit.Change) int { return b.ChangedAt.Compare(a.ChangedAt) })
+	return changes, err
+}
+
+// auditSentence returns a sentence such as "ann discarded the event for shipping at 2026-01-02
+// 03:04:05 UTC."
+func auditSentence(record audit.Change) string {
+	// The record may come from a later release that has more actions.
+	phrase := "ran " + display.Line(record.Action)
+	if known, ok := actions[record.Action]; ok {
+		phrase = known.auditPhrase
+	}
+
+	text := authorName(record) + " " + phrase
+	if record.SubscriberID != "" {
+		text += " for " + display.Line(record.SubscriberID)
+	}
+	text += " at " + display.ExactTime(record.ChangedAt)
+	if record.Position != "" {
+		text += " (" + display.Line(record.Position) + ")"
+	}
+	return text + "."
+}
+
+func authorName(record audit.Change) string {
+	return cmp.Or(display.Line(record.User), "Somebody")
+}

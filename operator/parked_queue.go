@@ -1,0 +1,50 @@
+package operator
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// keyQueue is a parked event and all the events with the same ordering key that are waiting behind
+// it.
+type keyQueue struct {
+	// numbers is in ascending order, starting with the event itself.
+	numbers []int64
+
+	// token has the format described at [change.checkToken]. Its cutoff is the last number, since
+	// any event that is parked later gets a higher one.
+	token string
+}
+
+// readKeyQueue pages through the events behind first. After an error, it returns those that it has
+// read so far.
+func readKeyQueue(ctx context.Context, table *parking.Table, first *parkedEvent) (*keyQueue, error) {
+	numbers := []int64{first.ID}
+	for {
+		last := numbers[len(numbers)-1]
+
+		// If a query fails after returning some rows, the next one resumes behind them, so only the
+		// error of an empty page is returned.
+		behind, err := table.List(ctx, parking.Query{SameKeyAs: first.ID, After: last, Limit: maxParked})
+		if len(behind) == 0 {
+			token := fmt.Sprintf("key.%d.%s", last, first.digest())
+			return &keyQueue{numbers: numbers, token: token}, err
+		}
+
+		for _, event := range behind {
+			numbers = append(numbers, event.ID)
+		}
+	}
+}
+
+func (q *keyQueue) countBehind() int64 {
+	return int64(len(q.numbers) - 1)
+}
+
+// coveredBy returns the numbers of the events that were already parked when token was issued.
+func (q *keyQueue) coveredBy(token string) []int64 {
+	cutoff := parseNumber(tokenCutoff(token))
+	return filter(q.numbers, func(number int64) bool { return number <= cutoff })
+}
