@@ -38,7 +38,7 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 
 // warnOfHotRows logs a warning if most of the events in flight keep waiting for the same row locks.
 func (t *tx) warnOfHotRows(ctx context.Context) {
-	inFlight := len(t.store.limit)
+	inFlight := t.store.limit.InUse()
 	t.store.claims.WarnOfHotRows(ctx, inFlight, func(query string) claims.Row {
 		return t.conn.QueryRow(ctx, query)
 	})
@@ -110,6 +110,8 @@ func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (isDuplica
 		return err
 	})
 	t.queueGateCheck(ctx, batch)
+
+	// If the handler is likely to call Begin, creating a spare savepoint now saves it a round trip.
 	if t.ExpectsBegin() {
 		batch.Queue(t.AddSpareSavepoint())
 	}

@@ -19,7 +19,7 @@ func (t *tx) Commit(ctx context.Context, produced []*message.Message) error {
 	if t.isReleased() {
 		return fmt.Errorf("postgres: commit: %w", idempotency.ErrTxEnded)
 	}
-	t.End()
+	t.End() // This only cuts off the handler's access to the transaction.
 
 	err := t.commit(ctx, produced)
 	_ = t.release(ctx) // A failed cleanup doesn't change the outcome of the commit.
@@ -60,8 +60,8 @@ func (t *tx) tryCommit(ctx context.Context, produced []*message.Message) (commit
 
 	batch := &pgx.Batch{}
 
-	// COMMIT would release a spare savepoint, but the messages are inserted before that, and the
-	// savepoint may be read-only.
+	// To save a round trip, the handler's last savepoint may have been left as a spare for COMMIT
+	// to release. It could be read-only, so release it first if there are messages to insert.
 	releaseSQL := t.TakeSpareSavepoint()
 	if releaseSQL != "" && len(produced) > 0 {
 		batch.Queue(releaseSQL)

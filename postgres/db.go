@@ -134,12 +134,15 @@ func (db *DB) targetFor(ctx context.Context) target {
 		handlerctx.From(ctx).ReportLateUse()
 		return endedTx(err)
 	}
+
+	// Any other error means that ctx doesn't belong to a handler, and leaves isOwn false.
 	if !isOwn {
 		return watchPool(db.pool, handlerctx.From(ctx))
 	}
 
-	// Owns has already checked the type. The source isn't copied, because code that uses DB doesn't
-	// know that it's in the event's transaction.
+	// Owns has already checked the type. Unlike direct, the result leaves
+	// [handlertx.Source.IsDirect] unset, because code that uses DB doesn't know that it's in the
+	// event's transaction.
 	direct, _ := raw.(handlerTx)
 	return joinedTx{Tx: direct.Tx, eventTx: direct.eventTx}
 }

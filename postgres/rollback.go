@@ -14,7 +14,7 @@ import (
 func (t *tx) Rollback(ctx context.Context) error {
 	var rollbackErr error
 	if !t.isReleased() {
-		t.End()
+		t.End() // This only cuts off the handler's access to the transaction.
 		rollbackErr = t.release(ctx)
 	}
 
@@ -51,6 +51,9 @@ func (t *tx) rollback(ctx context.Context, conn *pgx.Conn) error {
 	if err != nil && !isBusy {
 		t.NoteConnectionLost()
 	}
+
+	// A dirty connection has leftover settings, such as a role, that would fail the next attempt
+	// too.
 	if err != nil || t.MayBeDirty() {
 		_ = conn.Close(ctx) // The socket is closed even if this fails.
 	}

@@ -54,6 +54,8 @@ func (s *Store) acquireTx(ctx context.Context, key idempotency.Key) (*tx, error)
 	if err != nil {
 		return nil, err
 	}
+
+	// Set TCP timeouts, in case the server's host disappears.
 	drivers.WatchSocket(conn.Conn().PgConn().Conn())
 
 	t := &tx{store: s, key: key, conn: conn}
@@ -86,13 +88,13 @@ func (t *tx) Witness(ctx context.Context) (isAlive func() bool) {
 	return t.store.claims.Witness(ctx, t.store.limit)
 }
 
-// Control implements [handlertx.Conn].
+// Control implements [handlertx.Conn]. It executes statements such as SAVEPOINT.
 func (t *tx) Control(ctx context.Context, statements string) error {
 	_, err := t.exec(ctx, statements)
 	return err
 }
 
-// IsGone implements [handlertx.Conn].
+// IsGone implements [handlertx.Conn]. It reports whether the transaction has ended on the server.
 func (t *tx) IsGone(context.Context) bool {
 	return t.conn.Conn().PgConn().TxStatus() == txStatusIdle
 }
@@ -103,7 +105,7 @@ func (t *tx) MayDelayRelease() bool {
 	return t.conn.Conn().PgConn().TxStatus() == txStatusActive
 }
 
-// Record implements [handlertx.Conn].
+// Record implements [handlertx.Conn]. It reads the event's claim.
 func (t *tx) Record(ctx context.Context) (*idempotency.Record, error) {
 	record, _, err := t.readRecord(ctx, t.store.claims.Record)
 	return record, err

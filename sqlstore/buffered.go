@@ -47,6 +47,7 @@ func readResultSets(rows *streamedRows) ([]resultSet, error) {
 		set, err := readResultSet(rows)
 		sets = append(sets, set)
 		if set.isComplete {
+			// The error only marked the end of this set, and another may follow.
 			err = rows.NextResultSet()
 		}
 

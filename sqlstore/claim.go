@@ -45,7 +45,7 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 
 // warnOfHotRows logs a warning if most of the events in flight keep waiting for the same row locks.
 func (t *tx) warnOfHotRows(ctx context.Context) {
-	inFlight := len(t.store.limit)
+	inFlight := t.store.limit.InUse()
 	conn := t.conn.Conn
 	t.store.claims.WarnOfHotRows(ctx, inFlight, func(query string) claims.Row {
 		return conn.QueryRowContext(ctx, query)
@@ -175,8 +175,9 @@ func (t *tx) prepareSession(ctx context.Context) error {
 		return nil
 	}
 
-	// Release the spare savepoint first, or rolling back to it would undo the settings.
-	// ReleaseSpareSavepoint would count as the handler's first use of the transaction.
+	// Release the spare savepoint first, or rolling back to it would undo the settings. This avoids
+	// [handlertx.Event.ReleaseSpareSavepoint], which would count as the handler's first use of the
+	// transaction.
 	release := t.TakeSpareSavepoint()
 	if release != "" {
 		if _, err := t.exec(ctx, release); err != nil {
@@ -196,8 +197,9 @@ func (t *tx) checkGate(ctx context.Context) error {
 		return nil
 	}
 
-	// PostgreSQL can create a spare savepoint in the same round trip, but only if the query has no
-	// arguments. That rules out the query for a parked event's retry.
+	// If the handler is likely to call Begin, a spare savepoint can be created for it in advance.
+	// PostgreSQL can do that in the same round trip, but only if the query has no arguments. That
+	// rules out the query for a parked event's retry.
 	canShareRoundTrip := t.store.levels.Syntax == sqltext.PostgreSQL && gate.Retry == nil
 	if canShareRoundTrip && t.ExpectsBegin() {
 		savepointSQL := t.AddSpareSavepoint()

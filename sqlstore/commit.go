@@ -68,8 +68,8 @@ func (t *tx) tryCommit(ctx context.Context, produced []*message.Message) (commit
 // includes a pgx connection that's closed or busy, since only this path can tell that COMMIT was
 // never sent.
 func (t *tx) commitSequentially(ctx context.Context, produced []*message.Message) (commitAttempt, error) {
-	// COMMIT would release a spare savepoint, but the messages are inserted before that, and the
-	// savepoint may be read-only.
+	// To save a round trip, the handler's last savepoint may have been left as a spare for COMMIT
+	// to release. It could be read-only, so release it first if there are messages to insert.
 	if len(produced) > 0 {
 		if err := t.ReleaseSpareSavepoint(ctx); err != nil {
 			return commitAttempt{}, err
@@ -87,8 +87,9 @@ func (t *tx) commitSequentially(ctx context.Context, produced []*message.Message
 	return attempt, t.store.claims.Commit(ctx, t.conn.Conn)
 }
 
-// checkClaim returns an error if Vitess has rolled back the claim, or the handler has ended its
-// transaction. Plain MySQL runs its check along with COMMIT instead.
+// checkClaim returns an error if the transaction no longer holds the claim. Verify detects a
+// rollback by Vitess, and Check detects that the handler ended the transaction. Plain MySQL runs
+// its check along with COMMIT instead.
 func (t *tx) checkClaim(ctx context.Context) error {
 	if err := t.claimed.Verify(ctx, t.conn); err != nil {
 		return err

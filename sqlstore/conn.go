@@ -87,8 +87,8 @@ func (c *conn) Begin() (driver.Tx, error) {
 	return c.BeginTx(context.Background(), driver.TxOptions{})
 }
 
-// Raw calls use with the real driver's connection. [sql.Conn.Raw] yields only c itself, so callers
-// find this method with a type assertion.
+// Raw calls use with the real driver's connection. [sql.Conn.Raw] yields only c itself, so users
+// and package drivers find this method with a type assertion.
 func (c *conn) Raw(use func(driverConn any) error) error {
 	if err := c.join(c.connectCtx); err != nil {
 		return err
@@ -192,7 +192,8 @@ func (c *conn) join(ctx context.Context) error {
 
 // rejectOtherEvent reports and returns an error if c is bound to one event and ctx carries another.
 func (c *conn) rejectOtherEvent(ctx context.Context) error {
-	// The error means that ctx's handler has returned, which doesn't change what c is bound to.
+	// txFromContext fails only if ctx's handler has returned, which doesn't change what c is bound
+	// to.
 	eventTx, _ := c.store.txFromContext(ctx)
 	isOtherEvent := eventTx != nil && c.eventTx != nil && eventTx != c.eventTx
 	if !isOtherEvent {

@@ -15,6 +15,7 @@ import (
 func (s *Store) txFromContext(ctx context.Context) (*tx, error) {
 	owner := txOwner{store: s}
 
+	// Tx would return the raw value, so keep the *tx that the callback finds behind it instead.
 	var eventTx *tx
 	_, _, err := handlerctx.Tx(ctx, func(raw any) bool {
 		eventTx = owner.find(raw)
@@ -25,6 +26,8 @@ func (s *Store) txFromContext(ctx context.Context) (*tx, error) {
 		handlerctx.From(ctx).ReportLateUse()
 		return nil, err
 	}
+
+	// Any other error means that ctx doesn't belong to a handler, and leaves eventTx nil.
 	return eventTx, nil
 }
 

@@ -32,6 +32,7 @@ func (t *tx) beginPipelined(ctx context.Context, c idempotency.Claim) error {
 		statements = append(statements, drivers.Statement{Text: query, Args: args, To: []any{dest}})
 	}
 
+	// If the handler is likely to call Begin, creating a spare savepoint now saves it a round trip.
 	if t.ExpectsBegin() {
 		statements = append(statements, drivers.Statement{Text: t.AddSpareSavepoint()})
 	}
@@ -51,8 +52,8 @@ func (t *tx) commitPipelined(ctx context.Context, produced []*message.Message) (
 	attempt := commitAttempt{startedAt: time.Now(), mayHaveBeenSent: true}
 	var statements []drivers.Statement
 
-	// COMMIT would release a spare savepoint, but the messages are inserted before that, and the
-	// savepoint may be read-only.
+	// To save a round trip, the handler's last savepoint may have been left as a spare for COMMIT
+	// to release. It could be read-only, so release it first if there are messages to insert.
 	release := t.TakeSpareSavepoint()
 	if release != "" && len(produced) > 0 {
 		statements = append(statements, drivers.Statement{Text: release})

@@ -39,6 +39,9 @@ func (t *tx) rollback(ctx context.Context) error {
 	if err != nil {
 		t.NoteConnectionLost()
 	}
+
+	// A dirty connection has leftover settings, such as a role, that would fail the next attempt
+	// too.
 	if t.MayBeDirty() {
 		t.store.tables.Discard(t.conn.Conn)
 	}
@@ -52,6 +55,8 @@ func (t *tx) release(ctx context.Context) {
 		t.store.tables.Discard(t.conn.Conn)
 	}
 
+	// Only Vitess has session settings to restore. Trying is harmless if the connection was
+	// discarded.
 	if t.Level == sql.LevelDefault {
 		t.conn.RestoreSettings(ctx)
 	} else {

@@ -17,6 +17,7 @@ type executor interface {
 }
 
 // executeFunc runs a statement on target, and reports whether it found or changed no rows.
+// Only an event's transaction uses isEmpty, to detect stale reads on MySQL.
 type executeFunc func(target executor) (isEmpty bool, err error)
 
 // statement is the proxy driver's [driver.Stmt]. Nothing is prepared until it's executed, because
@@ -68,6 +69,7 @@ func (s *statement) ExecContext(ctx context.Context, values []driver.NamedValue)
 func (s *statement) QueryContext(ctx context.Context, values []driver.NamedValue) (driver.Rows, error) {
 	args := toArgs(values)
 
+	// This can't use [conn.run], because the type of rows depends on where the query runs.
 	if err := s.conn.join(ctx); err != nil {
 		return nil, err
 	}

@@ -43,7 +43,7 @@ type Limit chan struct{}
 var limits sync.Map
 
 // LimitOf returns the shared limit for a pool of at most size connections. A size of 0 means that
-// the pool has no maximum.
+// the pool has no maximum. The first call for a pool fixes its limit, and later calls ignore size.
 //
 // The limit keeps one connection free. If every running handler needs a second connection, they can
 // then take turns with the free one instead of deadlocking.
@@ -140,6 +140,16 @@ func (l Limit) Release() {
 	if l != nil {
 		<-l
 	}
+}
+
+// InUse returns how many connections transactions are holding, or 0 if l is nil.
+func (l Limit) InUse() int {
+	return len(l)
+}
+
+// Max returns how many connections transactions can hold at once, or 0 if l is nil.
+func (l Limit) Max() int {
+	return cap(l)
 }
 
 // take waits until the limit has room for another connection. Unless usage is nil, it gives up

@@ -43,8 +43,8 @@ func PoolOf(ctx context.Context, db *sql.DB) (*sql.DB, error) {
 	return pool, err
 }
 
-// Watch calls [WatchSocket] on the socket of a pgx, pgdriver or go-sql-driver/mysql connection. It
-// ignores other drivers.
+// Watch sets the TCP timeouts described at [WatchSocket] on a pgx, pgdriver or go-sql-driver/mysql
+// connection. It ignores other drivers.
 func Watch(conn *sql.Conn) {
 	withDriverConn(conn, func(driverConn any) error {
 		WatchSocket(socketOf(driverConn))

@@ -17,9 +17,10 @@ const userTimeout = 25 * time.Second
 // collected.
 var watched sync.Map
 
-// WatchSocket makes a TCP connection fail 25 seconds after the server's host disappears, instead of
-// the 15 minutes that Linux would wait. Slow statements aren't affected, because the host still
-// acknowledges packets. The tables.KeepAlive statement does the same for the server's end.
+// WatchSocket has the kernel watch a TCP connection, by setting timeouts that make it fail 25
+// seconds after the server's host disappears, instead of the 15 minutes that Linux would wait. Slow
+// statements aren't affected, because the host still acknowledges packets. The tables.KeepAlive
+// statement does the same for the server's end.
 //
 // WatchSocket ignores connections that don't use TCP or already have a timeout.
 func WatchSocket(conn net.Conn) {

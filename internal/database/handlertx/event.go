@@ -66,7 +66,7 @@ type Event struct {
 	// then.
 	handler *handlerctx.Context
 
-	// isLevelGuessed is set if the [Guesser] chose Level, because the user didn't configure one.
+	// isLevelGuessed is set if the [guesser] chose Level, because the user didn't configure one.
 	isLevelGuessed bool
 
 	// mayHaveEnded is set if the handler may have ended the transaction itself, which could have

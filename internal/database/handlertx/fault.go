@@ -21,10 +21,12 @@ func (s *Session) Fault(err error) idempotency.Fault {
 		// Blaming the database reruns the handler without using up a retry.
 		return idempotency.FaultDatabase
 	case fault.IsHiddenRefusal(err):
-		// The database rejected the event's data. An earlier database error that the handler
-		// recovered from in a savepoint must not keep such an event retrying.
+		// [Session.Explain] found that the database rejected the event's data, and that the handler
+		// swallowed the error. An earlier database error that the handler recovered from in a
+		// savepoint must not keep such an event retrying.
 		return idempotency.FaultHandler
 	case s.fault == idempotency.FaultHandler:
+		// The session has seen no error that points to the database.
 		return sqlstate.Fault(err)
 	default:
 		return s.fault

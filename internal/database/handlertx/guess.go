@@ -18,14 +18,14 @@ var (
 	}
 )
 
-// Guesser chooses the isolation level for subscribers that don't have a configured one. An event's
+// guesser chooses the isolation level for subscribers that don't have a configured one. An event's
 // transaction begins before anything is known about its handler, so it starts at the pool's level.
 // If the handler turns out to need more, the attempt restarts at Serializable, and the subscriber's
 // later events start there.
 //
 // Existing programs rely on the exact rules, so don't change them. They're documented in
 // docs/reference/stores.md#automatic-isolation-levels.
-type Guesser struct {
+type guesser struct {
 	// subscriberLevels maps a subscriber ID to the level at which its next event starts.
 	subscriberLevels sync.Map
 
@@ -36,9 +36,10 @@ type Guesser struct {
 
 // guess returns the level for an event's next attempt, which is either Serializable or
 // [sql.LevelDefault] for the pool's level.
-func (g *Guesser) guess(key idempotency.Key) sql.IsolationLevel {
+func (g *guesser) guess(key idempotency.Key) sql.IsolationLevel {
 	stored, ok := g.subscriberLevels.Load(key.SubscriberID)
 	if !ok {
+		// None of the subscriber's events has restarted.
 		return sql.LevelDefault
 	}
 
@@ -53,7 +54,7 @@ func (g *Guesser) guess(key idempotency.Key) sql.IsolationLevel {
 
 // noteRestart sets the level for an event's next attempt and its subscriber's later events. It
 // reports whether any of the subscriber's events has restarted before.
-func (g *Guesser) noteRestart(key idempotency.Key, level sql.IsolationLevel) (hasRestartedBefore bool) {
+func (g *guesser) noteRestart(key idempotency.Key, level sql.IsolationLevel) (hasRestartedBefore bool) {
 	g.restartLevels.Store(key, level)
 	_, hasRestartedBefore = g.subscriberLevels.Swap(key.SubscriberID, level)
 	return hasRestartedBefore
@@ -68,6 +69,8 @@ func (e *Event) requireLevel(level sql.IsolationLevel) error {
 		return e.requireMatchingLevel(level)
 	}
 
+	// If the event's transaction has already ended, the handler gets a real transaction at the
+	// level it asked for.
 	isSerializable := e.isLevelRaised() || poolLevel == sql.LevelSerializable
 	if isSerializable || e.hasEnded {
 		return nil
@@ -88,10 +91,14 @@ func (e *Event) requireLevel(level sql.IsolationLevel) error {
 // miss those committed by transactions at other levels.
 func (e *Event) requireMatchingLevel(level sql.IsolationLevel) error {
 	needsSerializable := level > sql.LevelReadCommitted
+	hasRightLevel := needsSerializable == e.isLevelRaised()
+
 	switch {
-	case needsSerializable == e.isLevelRaised():
+	case hasRightLevel:
 		return nil
 	case e.savepoints.begun > 0:
+		// An earlier transaction needed the current level, so a restart would only switch back
+		// again.
 		return errTwoLevels
 	case needsSerializable:
 		return e.restartAt(sql.LevelSerializable)

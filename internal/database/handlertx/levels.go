@@ -14,22 +14,25 @@ import (
 // anySubscriber is the key in [Levels.Named] for subscribers that have no entry of their own.
 const anySubscriber = ""
 
-// Levels chooses the isolation level for each of a store's events, and holds what the store has
-// learned from earlier events. It's safe for concurrent use.
+// Levels holds the state that a store's events share: the configured isolation levels, facts about
+// the database, and what earlier events have revealed about each handler. [Levels.NewEvent] uses
+// that state to choose each event's level. It's safe for concurrent use.
 type Levels struct {
 	// Syntax identifies the type of database.
 	Syntax sqltext.Syntax
 
-	// Default is the pool's default isolation level.
+	// Default is the pool's own isolation level, which [sql.LevelDefault] stands for. A default
+	// that's set with WithIsolation is in Named instead.
 	Default sql.IsolationLevel
 
 	// Named maps subscriber IDs to the levels configured with WithIsolation. The entry for the
 	// empty ID applies to all other subscribers.
 	Named map[string]sql.IsolationLevel
 
-	// Guesser chooses the level for subscribers that Named doesn't cover.
-	Guesser
+	// guesser chooses the level for subscribers that Named doesn't cover.
+	guesser
 
+	// IndirectReads helps to detect stale reads on MySQL, which call for a higher level.
 	IndirectReads
 
 	// startsWithBegin is the set of subscriber IDs for which [Event.ExpectsBegin] is true.
@@ -44,7 +47,7 @@ func (l *Levels) NamedSubscribers() []string {
 
 // NeedsConfiguredLevel reports whether the user should configure a default level. That's the case
 // if events would otherwise start at MySQL's Repeatable Read, where even ordinary code makes the
-// [Guesser] switch to Serializable.
+// [guesser] switch to Serializable.
 func (l *Levels) NeedsConfiguredLevel() bool {
 	return l.isMySQLRepeatableRead() && l.Named[anySubscriber] == sql.LevelDefault
 }

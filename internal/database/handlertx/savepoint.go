@@ -26,6 +26,7 @@ type Savepoint struct {
 	nested []nestedSavepoint
 
 	// hazardsAtBegin is the value of [Session.releaseHazards] when the savepoint began.
+	// If that count has grown since, RELEASE might fail and can't be delayed.
 	hazardsAtBegin int
 
 	// hasRead is set once a query has succeeded. mayHaveCalledFunction is set if such a query may
@@ -83,8 +84,10 @@ func (e *Event) beginLocked(ctx context.Context, options sql.TxOptions) (*Savepo
 		hazardsAtBegin: e.releaseHazards,
 	}
 
+	// To save a round trip, the store may have created a spare savepoint along with the claim.
 	existsOnServer := e.adoptSpareSavepoint()
 	if !existsOnServer {
+		// beginSQL is used only if the event's transaction has already ended.
 		beginSQL := "set transaction isolation level " + level.String() + ";\nstart transaction"
 		if err := e.execControl(ctx, "savepoint "+s.name, beginSQL); err != nil {
 			return nil, err
@@ -142,8 +145,9 @@ func (s *Savepoint) failCommit(ctx context.Context, cause error) error {
 // release ends the savepoint and keeps everything that was written since it began.
 func (s *Savepoint) release(ctx context.Context) error {
 	if s.canDelayRelease() {
-		// This may replace a spare savepoint that's nested in s, but releasing s releases that one
-		// too.
+		// Leave s on the server as a spare, for the next statement or the event's COMMIT to
+		// release. It may replace a spare savepoint that's nested in s, but releasing s releases
+		// that one too.
 		s.event.spare.name.Store(&s.name)
 		s.markEnded()
 		return nil

@@ -48,7 +48,8 @@ type Session struct {
 	// since.
 	isAborted bool
 
-	// rollbackCause is the error that led to errRolledBack.
+	// rollbackCause is the error that made [Event.abandon] give up on the transaction.
+	// [Session.Explain] adds it to errRolledBack.
 	rollbackCause error
 
 	// fault is who is at fault for the errors so far.
@@ -63,6 +64,7 @@ type Session struct {
 	isCanceledByHandler bool
 
 	// releaseHazards counts the calls that might cause a later RELEASE SAVEPOINT to fail.
+	// See [Savepoint.canDelayRelease].
 	releaseHazards int
 
 	// isLost is set if the connection stopped working, and the handler isn't known to have caused

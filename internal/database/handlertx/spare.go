@@ -24,7 +24,8 @@ var firstSavepointName = savepointName(1)
 
 // spareState tracks an event's spare savepoint, and whether the handler can adopt it.
 type spareState struct {
-	// name is nil if there's no spare savepoint.
+	// name is nil if there's no spare savepoint. It's atomic because [Event.AllowBypass] reads it
+	// without the session's mutex.
 	name atomic.Pointer[string]
 
 	// isTxUsed is set once the handler has used the transaction, and startedWithBegin if that first

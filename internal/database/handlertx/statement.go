@@ -183,6 +183,8 @@ func (e *Event) checkTransaction(ctx context.Context, stmt statement, isEmpty bo
 
 	if stmt.effects.MayEnd {
 		if err := e.verifyClaim(ctx); err != nil {
+			// The statement keeps its own result. The handler's next call, or the commit, fails
+			// with err.
 			e.fatalErr = err
 			return stmtErr
 		}

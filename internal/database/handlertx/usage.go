@@ -14,9 +14,11 @@ type usage struct {
 	hasSent    atomic.Bool
 	hasWritten atomic.Bool
 
-	// isBypassed and isExposed are set by [Event.AllowBypass] and [Event.Expose], respectively.
+	// isBypassed is set once the handler is able to run statements that [Event.Run] doesn't see.
 	isBypassed atomic.Bool
-	isExposed  atomic.Bool
+
+	// isExposed is set if such statements must also be assumed to write. See [Event.Expose].
+	isExposed atomic.Bool
 }
 
 // Writes tells the middleware whether the handler has used the transaction, and whether it has

@@ -8,18 +8,18 @@ import (
 
 // These are the MySQL and MariaDB error numbers that callers check for individually.
 const (
-	NoDatabase      = 1049
-	TableExists     = 1050
-	DuplicateColumn = 1060
-	DuplicateIndex  = 1061
-	Duplicate       = 1062
-	CannotDrop      = 1091
-	Denied          = 1142
-	NoTable         = 1146
-	LockWaitTimeout = 1205
-	Deadlock        = 1213
-	NoSavepoint     = 1305
-	CannotLog       = 1665
+	NoDatabase      = 1049 // ER_BAD_DB_ERROR
+	TableExists     = 1050 // ER_TABLE_EXISTS_ERROR
+	DuplicateColumn = 1060 // ER_DUP_FIELDNAME
+	DuplicateIndex  = 1061 // ER_DUP_KEYNAME
+	Duplicate       = 1062 // ER_DUP_ENTRY
+	CannotDrop      = 1091 // ER_CANT_DROP_FIELD_OR_KEY
+	Denied          = 1142 // ER_TABLEACCESS_DENIED_ERROR
+	NoTable         = 1146 // ER_NO_SUCH_TABLE
+	LockWaitTimeout = 1205 // ER_LOCK_WAIT_TIMEOUT
+	Deadlock        = 1213 // ER_LOCK_DEADLOCK
+	NoSavepoint     = 1305 // ER_SP_DOES_NOT_EXIST
+	CannotLog       = 1665 // ER_BINLOG_STMT_MODE_AND_ROW_ENGINE
 )
 
 // mysqlFaults classifies the MySQL and MariaDB errors whose SQLSTATE is either generic ("HY000") or
@@ -100,18 +100,27 @@ var mysqlFaults = map[uint64]idempotency.Fault{
 // versions before 1.7 report only the number. For class 42, it includes only the errors that
 // leftover session state can cause.
 var mysqlStates = map[string][]uint64{
+	// The server rejected the connection, or the connection failed.
 	"08004": {1040, 1251},
 	"08S01": {
 		1042, 1043, 1047, 1053, 1080, 1081, 1152, 1153, 1154, 1155,
 		1156, 1157, 1158, 1159, 1160, 1161, 1184, 1189, 1190, 1218, 3068,
 	},
+
+	// A value is too long or invalid.
 	"22001": {1406},
 	"22007": {1292, 1366, 1367},
+
+	// The statement isn't allowed in the transaction's current state.
 	"25000": {1179, 1207},
 	"25001": {1568},
 	"25006": {1792},
+
+	// The server rolled back the transaction.
 	"40000": {3101},
 	"40001": {Deadlock},
+
+	// The syntax is invalid, access is denied, or an object is missing or already exists.
 	"42000": {1044, NoDatabase, 1055, 1064, 1104, 1140, Denied, 1143, 1227, NoSavepoint, 1370, 1461, 1630},
 	"42S01": {TableExists},
 	"42S02": {1051, 1109, NoTable},

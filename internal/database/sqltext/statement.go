@@ -22,6 +22,8 @@ type statement []string
 
 // commitsOnMySQL reports whether the statement is certain to commit the transaction on MySQL.
 func (s statement) commitsOnMySQL() bool {
+	// CREATE and DROP don't commit for a temporary table, and DROP PREPARE only frees a prepared
+	// statement.
 	isTemporary := s.startsWith(s.verb(), "temporary") || s.startsWith("create", "or", "replace", "temporary")
 	if isTemporary || s.startsWith("drop", "prepare") {
 		return false
@@ -33,6 +35,8 @@ func (s statement) commitsOnMySQL() bool {
 // code except functions and triggers, which MySQL doesn't allow to commit.
 func (s statement) isPlainOnMySQL() bool {
 	if s.hasVerb("set") {
+		// SET autocommit, SET PASSWORD and SET DEFAULT ROLE can commit, and MariaDB's SET STATEMENT
+		// runs another statement.
 		return !s.containsAny("autocommit", "password", "role", "statement")
 	}
 	return s.hasVerb(mysqlPlainVerbs...)
@@ -54,6 +58,7 @@ func (s statement) readsWithoutLock() bool {
 	}
 
 	// A locking clause doesn't cover subqueries, so every query needs its own.
+	// TABLE t is short for SELECT * FROM t.
 	queries := s.countPhrase("select") + s.countPhrase("table")
 	locks := s.countPhrase("for", "update") + s.countPhrase("for", "share") + s.countPhrase("in", "share", "mode")
 	if queries > locks {
