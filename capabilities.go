@@ -75,8 +75,8 @@ func (s storeCapabilities) missingCapabilities() []string {
 
 // logMissingCapabilities logs the optional interfaces that the store lacks. Such a store isn't
 // rejected, because deduplication works without them.
-func (a *assembler) logMissingCapabilities() {
-	missing := a.missingCapabilities()
+func logMissingCapabilities(store Store, found storeCapabilities, c *config) {
+	missing := found.missingCapabilities()
 	if len(missing) == 0 {
 		return
 	}
@@ -84,18 +84,19 @@ func (a *assembler) logMissingCapabilities() {
 	label := logs.StoreLacks(missing...)
 	line := "idempotency: the store lacks " + strings.Join(missing, ", ") +
 		"; if it wraps another, add the method Unwrap() idempotency.Store"
-	fields := watermill.LogFields{"type": fmt.Sprintf("%T", a.store)}
+	fields := watermill.LogFields{"type": fmt.Sprintf("%T", store)}
 
-	if a.retention != nil && a.operator == nil {
-		a.logger.Error(logs.RecordMistake(label, line), errors.New("WithRetention has no effect"), fields)
+	// It only counts as a mistake if an option depends on the missing interface.
+	if c.retention != nil && found.operator == nil {
+		c.logger.Error(logs.RecordMistake(label, line), errors.New("WithRetention has no effect"), fields)
 		return
 	}
-	a.logger.Info(line, fields)
+	c.logger.Info(line, fields)
 }
 
 // logMissingTxCapabilities logs the optional interfaces that tx lacks. It stays quiet if tx is a
 // [TimedTx], because the other interfaces make sense only for a database that has connections.
-func (c *config) logMissingTxCapabilities(tx Tx) {
+func logMissingTxCapabilities(tx Tx, logger watermill.LoggerAdapter) {
 	if _, ok := capability[TimedTx](tx); ok {
 		return
 	}
@@ -110,7 +111,7 @@ func (c *config) logMissingTxCapabilities(tx Tx) {
 
 	line := "idempotency: the store's Tx lacks " + strings.Join(missing, ", ") +
 		"; if it wraps another, add the method Unwrap() idempotency.Tx"
-	c.logger.Info(line, watermill.LogFields{"type": fmt.Sprintf("%T", tx)})
+	logger.Info(line, watermill.LogFields{"type": fmt.Sprintf("%T", tx)})
 }
 
 // capability follows the Unwrap chain of a [Store] or a [Tx], much like [errors.As], and returns

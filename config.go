@@ -41,6 +41,7 @@ type config struct {
 	horizon    *time.Duration
 	happenedAt TimeFunc
 
+	// These fields control how attempts are run and reported.
 	retries                 int
 	maxHold                 time.Duration
 	mayPause                bool
@@ -99,12 +100,17 @@ func (c *config) validateSubscriberOptions() []error {
 	}
 
 	if c.subscriberIDs != nil {
+		// Without a prefix the map has to list every handler. With one, it lists only renamed
+		// handlers, of which there may be none.
 		if len(c.subscriberIDs) == 0 && c.subscriberPrefix == nil {
 			errs = append(errs, errors.New("WithSubscriberIDs: the map is empty"))
 		}
 		if c.subscriberID != nil {
 			errs = append(errs, errors.New("WithSubscriberIDs sets whole IDs; remove WithSubscriberID"))
 		}
+
+		// With a prefix, the first map's handlers would silently get new IDs. Without one, a
+		// handler that's missing from the last map fails at startup anyway.
 		if c.areIDsReplaced && c.subscriberPrefix != nil {
 			errs = append(errs, errors.New("WithSubscriberIDs is given twice, so the first map would be ignored; "+
 				"list all renamed handlers in one map"))
@@ -131,6 +137,7 @@ func (c *config) validateMappedIDs() []error {
 		}
 		handlerByID[id] = handler
 
+		// lacksPrefix is only true if a prefix is set.
 		if c.lacksPrefix(id) {
 			errs = append(errs, fmt.Errorf("WithSubscriberIDs: ID %q of handler %q lacks the prefix; "+
 				"write the whole old ID, such as %q; "+

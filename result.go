@@ -5,6 +5,8 @@ import (
 	"time"
 )
 
+// Outcomes are converted to and from event.Outcome by value, so keep both lists in the same order.
+
 // Outcome describes how an attempt to process a message ended.
 type Outcome uint8
 

@@ -80,6 +80,7 @@ func SettingsOf(sub message.Subscriber, topic string) Settings {
 		all = append(all, c.settings(topic))
 	}
 
+	// Compact leaves a single element only if all of them are equal.
 	distinct := slices.Compact(all)
 	if len(distinct) != 1 {
 		return Settings{}
@@ -161,6 +162,7 @@ func kafkaSource(c config, topic string) Source {
 }
 
 func kafkaKeepsEvents(c config) bool {
+	// A renamed field doesn't equal "" either, and must not pass for a group.
 	hasGroup := hasField(c, "ConsumerGroup") && !fieldEquals(c, "ConsumerGroup", "")
 
 	// With OffsetNewest, a group skips the events in any partition that it has no offset for yet.

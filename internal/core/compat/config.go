@@ -133,6 +133,7 @@ func hasField(c config, path string) bool {
 // fieldEquals reports whether the field at path exists and has the given type and value. A missing
 // field equals neither true nor false.
 func fieldEquals[T comparable](c config, path string, value T) bool {
+	// Equal looks inside interfaces, such as the values of a map[string]any.
 	return c.lookup(path).Equal(reflect.ValueOf(value))
 }
 
@@ -142,6 +143,9 @@ func fieldOrZero[T any](c config, path string) T {
 	var result T
 
 	field := c.lookup(path)
+
+	// A missing field or a map entry has no address, and neither does the configuration of a
+	// subscriber that was passed by value.
 	isAddressable := c.value.CanAddr() && field.CanAddr()
 	if !isAddressable || !field.Type().AssignableTo(reflect.TypeFor[T]()) {
 		return result

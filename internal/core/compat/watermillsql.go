@@ -33,6 +33,8 @@ func ReplaceTx(value, tx any) (any, error) {
 
 	eventTx := reflect.ValueOf(tx)
 	subscriberTx := reflect.ValueOf(value)
+
+	// Before v4, watermill-sql stores a plain *sql.Tx.
 	if eventTx.Type() == subscriberTx.Type() {
 		return tx, nil
 	}
@@ -43,6 +45,7 @@ func ReplaceTx(value, tx any) (any, error) {
 			"which commits apart from the claim; use the store's DB() or package sqlstore", fault.ErrNoTx)
 	}
 
+	// Change a copy, because the subscriber still has to commit its own transaction.
 	replacement := reflect.New(wrapper.Type())
 	replacement.Elem().Set(wrapper)
 	replacement.Elem().Field(wrappedTxField).Set(eventTx)
@@ -55,6 +58,7 @@ const wrappedTxField = 0
 
 // canWrap reports whether wrapper is a watermill-sql v4 wrapper for transactions of the given type.
 func canWrap(wrapper reflect.Value, txType reflect.Type) bool {
+	// A plain sql.Tx is a struct too, but not a wrapper.
 	if wrapper.Kind() != reflect.Struct || wrapper.Type() == reflect.TypeFor[sql.Tx]() {
 		return false
 	}

@@ -6,9 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
-	"strings"
-
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
 // Kind says what caused an error, which determines how the event is retried.
@@ -77,45 +74,6 @@ var ErrSharedName = errors.New("a handler with another subscriber ID got its par
 // ErrCorrected ends the retry of a parked event that has been changed or removed in the meantime.
 // If the event is still parked, it's picked up again with its new payload.
 var ErrCorrected = errors.New("the event was corrected or removed since this retry began")
-
-// shortError truncates the message of an error that exceeds [limits.MaxErrorText].
-type shortError struct {
-	text  string
-	cause error
-}
-
-// Shorten limits err's message to [limits.MaxErrorText] bytes. An error that already fits isn't
-// wrapped, because outer middleware may compare it with ==.
-func Shorten(err error) error {
-	text := err.Error()
-	if len(text) <= limits.MaxErrorText {
-		return err
-	}
-	return shortError{text: cutMiddle(text), cause: err}
-}
-
-// cutMiddle shortens an overlong message. It keeps the end, which describes the innermost cause.
-func cutMiddle(text string) string {
-	const gap = " ... (the log has the whole text) ... "
-	const tailLength = limits.MaxErrorText / 4
-	const headLength = limits.MaxErrorText - tailLength - len(gap)
-
-	head := text[:headLength]
-	tail := text[len(text)-tailLength:]
-
-	// Either cut may have split a multibyte character.
-	return strings.ToValidUTF8(head+gap+tail, "")
-}
-
-// Error returns the shortened message.
-func (e shortError) Error() string {
-	return e.text
-}
-
-// Unwrap returns the original error.
-func (e shortError) Unwrap() error {
-	return e.cause
-}
 
 // Guard calls fn, and turns a panic into an error that includes the stack trace.
 func Guard(fn func() error) (err error) {

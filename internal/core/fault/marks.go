@@ -16,7 +16,8 @@ var (
 	errHiddenRefusal = errors.New("hidden refusal")
 )
 
-// refusals lists the errors that mean a message can never succeed.
+// refusals lists the errors that mean a message can never succeed, so the middleware refuses it
+// without retrying. errHiddenRefusal isn't among them, because it does get retries.
 var refusals = []error{
 	ErrMissingKey,
 	ErrInvalidKey,

@@ -12,7 +12,7 @@ import (
 // AfterCommit registers a callback for [Context.RunAfterCommit]. It returns an error if ctx doesn't
 // belong to a running handler.
 func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error {
-	return whileRunning(ctx, func(c *Context) {
+	return withRunningHandler(ctx, func(c *Context) {
 		c.Tracer.TxUsed(c)
 		c.afterCommit = append(c.afterCommit, fn)
 	})
@@ -21,11 +21,14 @@ func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error 
 // RunAfterCommit runs the [AfterCommit] callbacks that haven't run yet, and reports whether they
 // used up their shared timeout. Their errors are only logged, since the event has already
 // committed.
+//
+// info is only called to log an error.
 func (c *Context) RunAfterCommit(
 	ctx context.Context,
 	timeout time.Duration,
 	info func() event.Info,
 ) (hasTimedOut bool) {
+	// No lock is needed, because nothing can be registered once the handler has returned.
 	callbacks := c.afterCommit
 	c.afterCommit = nil
 	if len(callbacks) == 0 {
@@ -73,7 +76,8 @@ func (c *Context) WakeAfterCommit(w Waker) {
 	})
 }
 
-// Wake notifies the registered Wakers. Call it after the commit.
+// Wake notifies the registered Wakers. Call it after the commit, when the list can no longer change
+// and needs no lock. In a batch, only the first event's context has any Wakers.
 func (c *Context) Wake() {
 	for _, w := range c.wakers {
 		w.Wake()

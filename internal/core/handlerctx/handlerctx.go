@@ -55,11 +55,18 @@ type Context struct {
 	// rollbackCause is why the transaction has to roll back, or nil if it may commit.
 	rollbackCause error
 
+	// afterCommit and wakers are called once the transaction has committed.
 	afterCommit []func(ctx context.Context) error
 	wakers      []Waker
-	runs        []handlerRun
-	mistakes    []mistake
-	outgoing    map[outgoingKey]bool
+
+	// runs lets [Context.Enter] detect a handler that runs twice in one transaction.
+	runs []handlerRun
+
+	// mistakes are waiting for [Context.LogMistakes].
+	mistakes []mistake
+
+	// outgoing lets [Context.NoteOutgoing] detect messages that share an event ID.
+	outgoing map[outgoingKey]bool
 }
 
 // runState says whether a handler has returned, and how.
@@ -109,6 +116,9 @@ func (c *Context) Run(handler func() error) (rollbackCause, err error) {
 
 // Complete records that the handler has succeeded, after which c refuses access to the transaction.
 // It returns the cause that the transaction was marked for rollback with, if any.
+//
+// Complete and [Context.Abort] are for batches, where one call to the handler ends the contexts of
+// many events.
 func (c *Context) Complete() (rollbackCause error) {
 	return c.end(stateSucceeded)
 }
@@ -158,7 +168,7 @@ func (c *Context) Value(key any) any {
 	replacement, err := compat.ReplaceTx(value, OpenTx(c.Tx))
 	if err != nil {
 		// Value can't return an error, so fail the attempt instead.
-		c.ifRunning(func(c *Context) { c.markRollbackLocked(err) })
+		c.ifRunning(func(*Context) { c.markRollbackLocked(err) })
 	}
 	return replacement
 }
@@ -177,9 +187,10 @@ func (c *Context) Fields() watermill.LogFields {
 var errNoHandler = fmt.Errorf("idempotency: %w; "+
 	"install the middleware on this handler and use the context of its message", fault.ErrNoTx)
 
-// whileRunning calls fn with the Context that ctx belongs to, and holds that Context's lock during
-// the call. It returns an error instead if there is no handler, or if the handler has returned.
-func whileRunning(ctx context.Context, fn func(c *Context)) error {
+// withRunningHandler calls fn with the Context that ctx belongs to, and holds that Context's lock
+// during the call. It returns an error instead if there is no handler, or if the handler has
+// returned.
+func withRunningHandler(ctx context.Context, fn func(c *Context)) error {
 	c := From(ctx)
 	if c == nil {
 		return errNoHandler

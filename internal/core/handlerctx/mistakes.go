@@ -35,13 +35,14 @@ const anyOutbox = ""
 // ignore, where [MarkRollback] would break existing programs. Like MarkRollback, it returns an
 // error if ctx doesn't belong to a running handler.
 func Report(ctx context.Context, label logs.Label, advice string, cause error) error {
-	return whileRunning(ctx, func(c *Context) {
+	return withRunningHandler(ctx, func(c *Context) {
 		c.addMistakeLocked(mistake{label: label, advice: advice, cause: cause})
 	})
 }
 
-// NoteOutgoing records outgoing messages, and reports any that has the same topic and event ID as
-// an earlier one from this run. outbox is an outbox's table, or [anyOutbox]. c may be nil.
+// NoteOutgoing remembers outgoing messages, and records a mistake if one has the same topic and
+// event ID as an earlier one from this run. outbox is an outbox's table, or empty for returned
+// messages. c may be nil.
 func (c *Context) NoteOutgoing(outbox, topic string, messages []*message.Message) {
 	if c == nil || len(messages) == 0 {
 		return
@@ -65,15 +66,17 @@ func (c *Context) NoteOutgoing(outbox, topic string, messages []*message.Message
 			})
 		}
 
+		// Returned messages are noted last, so a second key lets them find this message whichever
+		// outbox it went to.
 		keyIfReturned := outgoingKey{outbox: anyOutbox, topic: topic, eventID: id}
 		c.outgoing[key] = true
 		c.outgoing[keyIfReturned] = true
 	}
 }
 
-// NoteRepublished reports a message that takes the handler's own event ID back to its own topic.
-// The claim will have committed by the time that message arrives, so the handler never gets it. c
-// may be nil.
+// NoteRepublished records a mistake for a message that takes the handler's own event ID back to its
+// own topic. The claim will have committed by the time that message arrives, so the handler never
+// gets it. c may be nil.
 func (c *Context) NoteRepublished(topic string, messages []*message.Message) {
 	if c == nil || topic != message.SubscribeTopicFromCtx(c) {
 		return

@@ -8,9 +8,10 @@ import (
 )
 
 // Tx returns the running handler's transaction, and reports whether isWanted accepts it. The
-// handler only counts as having used the transaction if it's accepted.
+// handler only counts as having used the transaction if it's accepted. isWanted runs with the
+// Context's lock held.
 func Tx(ctx context.Context, isWanted func(tx any) bool) (tx any, ok bool, err error) {
-	err = whileRunning(ctx, func(c *Context) {
+	err = withRunningHandler(ctx, func(c *Context) {
 		tx = c.Tx
 		ok = isWanted(tx)
 		if ok {
@@ -38,7 +39,7 @@ func OpenTx(tx any) any {
 // MarkRollback makes the attempt fail even if the handler returns nil. If it's called more than
 // once, the first cause is kept. It returns an error if ctx doesn't belong to a running handler.
 func MarkRollback(ctx context.Context, cause error) error {
-	return whileRunning(ctx, func(c *Context) {
+	return withRunningHandler(ctx, func(c *Context) {
 		c.markRollbackLocked(cause)
 	})
 }
@@ -51,7 +52,7 @@ func Ask(ctx context.Context, call *calls.Pending) ([]byte, error) {
 		response []byte
 		callErr  error
 	)
-	err := whileRunning(ctx, func(c *Context) {
+	err := withRunningHandler(ctx, func(c *Context) {
 		c.Tracer.TxUsed(c)
 		response, callErr = c.Calls.Ask(call, c.rollbackCause)
 		if callErr != nil {

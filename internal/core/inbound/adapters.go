@@ -30,7 +30,8 @@ func (a *Arrival) IsLost() bool {
 	}
 
 	// An in-memory broker may have passed on another arrival's context. It's then the other message
-	// that is lost, and refusing this one would have it redelivered forever.
+	// that is lost, and refusing this one would have it redelivered forever. Ctx was saved before
+	// this arrival was added to the message's context, so any arrival in it is another message's.
 	isOwnContext := a.Ctx.Value(arrivalKey{}) == nil
 	return isOwnContext
 }
@@ -67,6 +68,8 @@ const (
 // SlotOf returns a message's slot, for a batch to lend out. It returns nil unless the message comes
 // from kafkamessage.Parallel or amqpmessage.ParallelByKey.
 func SlotOf(ctx context.Context) Slot {
+	// amqpmessage has a separate function for batches, to tell their slots from those that package
+	// shards lends.
 	if slot, ok := ctx.Value(contract.BatchSlotKey{}).(contract.SlotFunc); ok {
 		return slot
 	}

@@ -88,6 +88,8 @@ func newArrival(msg *message.Message) *Arrival {
 // outer Retry would return an error without calling our middleware, and a PoisonQueue would
 // dead-letter a healthy message.
 func Receive(ctx context.Context, subscription Subscription, shutdown Shutdown, msg *message.Message) {
+	// Keep the first record if the same message passes through here again. An arrival for a
+	// different message was only inherited through an in-memory broker.
 	if existing, ok := msg.Context().Value(arrivalKey{}).(*Arrival); ok && existing.Msg == msg {
 		return
 	}
@@ -98,9 +100,9 @@ func Receive(ctx context.Context, subscription Subscription, shutdown Shutdown, 
 	a.Pause = pause.From(ctx)
 
 	// watermill-redisstream redelivers a copy that has no context, so fall back to the
-	// subscription's cancellation.
+	// subscription's cancellation while keeping the message's values.
 	if a.Ctx.Done() == nil {
-		a.Ctx = endingContext{values: a.Ctx, Context: ctx}
+		a.Ctx = splitContext{values: a.Ctx, Context: ctx}
 	}
 
 	a.outerCtx = context.WithValue(context.WithoutCancel(a.Ctx), arrivalKey{}, a)

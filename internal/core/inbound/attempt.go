@@ -7,7 +7,6 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
@@ -27,14 +26,17 @@ type installedAttempt struct {
 
 	hasHandlerStarted atomic.Bool
 
+	// cancel cancels ctx, while cancelClaim and cancelHandler release the two timeouts.
 	cancel        context.CancelFunc
 	cancelClaim   context.CancelFunc
 	cancelHandler context.CancelFunc
-	stopWatching  func() bool
+
+	// stopWatching unregisters onRecall.
+	stopWatching func() bool
 }
 
 func newInstalledAttempt(d *Deadlines, subscriberID string) *installedAttempt {
-	ctx, cancel := context.WithCancel(d.handlerCtx)
+	ctx, cancel := context.WithCancel(d.handlerParent)
 	a := &installedAttempt{
 		deadlines:     d,
 		subscriberID:  subscriberID,
@@ -94,7 +96,8 @@ func (a *installedAttempt) cancelIfRecalled() {
 
 // onRecall runs when the broker wants the message back.
 func (a *installedAttempt) onRecall() {
-	// A handler gets no extra time if another consumer already owns its message.
+	// A handler gets no extra time if another consumer already owns its message. Only the broker's
+	// own context has that cause.
 	if a.hasHandlerStarted.Load() && !isRevoked(a.deadlines.arrival.Ctx) {
 		a.waitForHandler()
 	}
@@ -127,82 +130,4 @@ func (a *installedAttempt) waitForHandler() {
 			return
 		}
 	}
-}
-
-// directAttempt manages the handler's context for one attempt when the middleware is used without
-// Install.
-//
-// All it has to go on is the message's context. It extends that context's deadline by the time the
-// claim took, and since it can't see the router, it treats any cancellation of a router's message
-// as a possible shutdown.
-type directAttempt struct {
-	deadlines *Deadlines
-
-	// timeout is the time that was left before the claim. It's only valid if hasTimeout is true.
-	timeout    time.Duration
-	hasTimeout bool
-
-	hasGracePeriod bool
-
-	// cancel and stopWatching are nil unless the handler has been given its own context.
-	cancel       context.CancelFunc
-	stopWatching func() bool
-}
-
-func newDirectAttempt(d *Deadlines) *directAttempt {
-	deadline, hasDeadline := d.Ctx.Deadline()
-	return &directAttempt{
-		deadlines:      d,
-		timeout:        time.Until(deadline),
-		hasTimeout:     hasDeadline,
-		hasGracePeriod: needsGracePeriod(d.Ctx),
-	}
-}
-
-// startHandler starts the handler's timeout and returns its context.
-func (a *directAttempt) startHandler() context.Context {
-	d := a.deadlines
-	needsOwnContext := a.hasTimeout || a.hasGracePeriod
-	if !needsOwnContext || d.IsRecalled() {
-		return d.Ctx
-	}
-
-	handlerCtx, cancel := a.detachedContext()
-	a.cancel = cancel
-	a.stopWatching = context.AfterFunc(d.Ctx, func() {
-		//nolint:contextcheck // Only the broker's context has the cause.
-		if a.hasGracePeriod && !isRevoked(d.Ctx) {
-			wait.Sleep(handlerCtx, limits.ShutdownGrace)
-		}
-		if d.IsRecalled() {
-			cancel()
-		}
-	})
-	return handlerCtx
-}
-
-// end cancels the handler's context.
-func (a *directAttempt) end() {
-	if a.stopWatching != nil {
-		a.stopWatching()
-		a.cancel()
-	}
-}
-
-// detachedContext returns a context that has the message's values and a fresh timeout, and isn't
-// canceled along with the message's context.
-func (a *directAttempt) detachedContext() (context.Context, context.CancelFunc) {
-	ctx := context.WithoutCancel(a.deadlines.Ctx)
-	if a.hasTimeout {
-		return context.WithTimeout(ctx, a.timeout)
-	}
-	return context.WithCancel(ctx)
-}
-
-// needsGracePeriod reports whether a handler should keep running for a while after ctx is canceled.
-func needsGracePeriod(ctx context.Context) bool {
-	canRouterCancel := ctx.Done() != nil && message.HandlerNameFromCtx(ctx) != ""
-
-	// A nested handler shares its caller's grace period.
-	return canRouterCancel && handlerctx.From(ctx) == nil
 }

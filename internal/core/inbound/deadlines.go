@@ -22,8 +22,8 @@ type Deadlines struct {
 	// Ctx is canceled when the broker wants the message back.
 	Ctx context.Context //nolint:containedctx // It lasts as long as the delivery.
 
-	// handlerCtx is the parent of the handler's contexts. It survives the broker's ack deadline.
-	handlerCtx context.Context //nolint:containedctx // It lasts as long as the delivery.
+	// handlerParent is the parent of the handler's contexts. It survives the broker's ack deadline.
+	handlerParent context.Context //nolint:containedctx // It lasts as long as the delivery.
 
 	arrival *Arrival
 	maxHold time.Duration
@@ -44,7 +44,7 @@ func (a *Arrival) Deadlines(
 	maxHold time.Duration,
 	slow SlowHandlers,
 ) (Deadlines, context.CancelFunc) {
-	d := Deadlines{Ctx: ctx, handlerCtx: ctx, arrival: a, maxHold: maxHold, slow: slow}
+	d := Deadlines{Ctx: ctx, handlerParent: ctx, arrival: a, maxHold: maxHold, slow: slow}
 	if !a.isInstalled() {
 		return d, func() {}
 	}
@@ -56,10 +56,10 @@ func (a *Arrival) Deadlines(
 	}
 
 	a.rememberTimeout(ctx)
-	handlerCtx := withoutDeadline(ctx)
-	deliveryCtx, cancel := a.withBrokerCancel(handlerCtx, caller)
+	handlerParent := withoutDeadline(ctx)
+	deliveryCtx, cancel := a.withBrokerCancel(handlerParent, caller)
 	d.Ctx = deliveryCtx
-	d.handlerCtx = handlerCtx
+	d.handlerParent = handlerParent
 	return d, cancel
 }
 
@@ -98,7 +98,7 @@ func (d *Deadlines) AttemptContext(
 // Within returns a context that has this message's values but is canceled with attemptCtx. It's for
 // the events in a batch, which share one attempt.
 func (d *Deadlines) Within(attemptCtx context.Context) context.Context {
-	return endingContext{values: d.handlerCtx, Context: attemptCtx}
+	return splitContext{values: d.handlerParent, Context: attemptCtx}
 }
 
 // rememberTimeout saves the deadline that outer middleware has put on ctx, if any, as the timeout
@@ -130,8 +130,10 @@ func (a *Arrival) withBrokerCancel(
 	ctx context.Context,
 	caller *handlerctx.Context,
 ) (context.Context, context.CancelFunc) {
+	// If nothing else can cancel ctx and there's no caller to wait for, the broker's cancellation
+	// can be used as it is.
 	if ctx.Done() == nil && caller == nil {
-		return endingContext{values: ctx, Context: a.Ctx}, func() {}
+		return splitContext{values: ctx, Context: a.Ctx}, func() {}
 	}
 
 	deliveryCtx, cancel := context.WithCancel(ctx)
@@ -150,20 +152,22 @@ func (a *Arrival) withBrokerCancel(
 	}
 }
 
-// endingContext takes its values from one context, and its deadline and cancellation from the
+// splitContext takes its values from one context, and its deadline and cancellation from the
 // embedded one.
-type endingContext struct {
+//
+// values comes first because [KafkaKeyType] follows a context's first field to find its keys.
+type splitContext struct {
 	values          context.Context //nolint:containedctx // It is a context itself.
 	context.Context                 //nolint:containedctx // It is a context itself.
 }
 
 // Value implements context.Context.
-func (c endingContext) Value(key any) any {
+func (c splitContext) Value(key any) any {
 	return c.values.Value(key)
 }
 
 // AfterFunc lets package context propagate cancellation without starting a goroutine for each
 // context derived from c.
-func (c endingContext) AfterFunc(f func()) (stop func() bool) {
+func (c splitContext) AfterFunc(f func()) (stop func() bool) {
 	return context.AfterFunc(c.Context, f)
 }

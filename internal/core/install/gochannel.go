@@ -46,11 +46,14 @@ func (s *subscription) guardGoChannel(closing <-chan struct{}) {
 
 // Publish implements message.Publisher.
 func (g *goChannelGuard) Publish(topic string, messages ...*message.Message) error {
+	// Wait until the topic's handlers have subscribed, unless the router stops first.
 	select {
 	case <-g.running:
 	case <-g.closing:
 	}
 
+	// Each channel closes when one of the topic's handlers stops. Get them before publishing,
+	// because a stopped handler is removed from the list.
 	readers := g.installation.readers.snapshot(topic)
 
 	// Publish even during a shutdown, since a subscriber outside the router may still be listening.

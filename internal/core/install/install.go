@@ -132,6 +132,8 @@ func (i *Installer) setUpRouter(router *message.Router, names selection) error {
 	}
 
 	own.selections = append(own.selections, names)
+
+	// Append our middleware now, so that it runs inside everything the user has added.
 	own.innermost.addCopy()
 	return nil
 }
@@ -147,6 +149,7 @@ func (i *Installer) registerHandlers(
 	handlers := slices.Sorted(maps.Keys(router.Handlers()))
 	errs := i.checkNames(names, handlers)
 
+	// A handler that uses parking.Subscriber takes its subscriber ID from that subscriber's tag.
 	tags := parkingTags(router)
 	for _, handler := range handlers {
 		if !i.selects(names, handler) {
@@ -172,7 +175,7 @@ func (i *Installer) checkNames(names selection, handlers []string) []error {
 			errs = append(errs, fmt.Errorf("%w: the router has no handler %q; it has %q; "+
 				"if you add that handler later or only with some settings, protect it with WithHandlers instead",
 				fault.ErrSetup, name, handlers))
-		case !i.isChosen(name):
+		case !i.passesFilter(name):
 			errs = append(errs, fmt.Errorf("%w: WithHandlers leaves out handler %q, which Install names; "+
 				"list the protected handlers in only one place", fault.ErrSetup, name))
 		}
@@ -182,20 +185,28 @@ func (i *Installer) checkNames(names selection, handlers []string) []error {
 
 // selects reports whether a call to Install with the given names covers a handler.
 func (i *Installer) selects(names selection, handler string) bool {
-	if compat.IsRelay(handler) || !i.isChosen(handler) {
+	if compat.IsRelay(handler) || !i.passesFilter(handler) {
 		return false
 	}
 	return names.isWholeRouter() || slices.Contains(names, handler)
 }
 
-// isChosen reports whether WithHandlers allows a handler to be protected.
-func (i *Installer) isChosen(handler string) bool {
+// passesFilter reports whether WithHandlers allows a handler to be protected.
+func (i *Installer) passesFilter(handler string) bool {
 	return i.HandlerFilter == nil || i.HandlerFilter(handler)
 }
 
-// idOwner returns the owner to reserve a handler's subscriber ID for. Handlers that have a fixed ID
-// and are named in the same call to Install share their claims on purpose, so they own the ID
-// together.
+// configuredID returns the subscriber ID that the options give a handler, if any. A handler that is
+// left out or uses parking.Subscriber doesn't need one, and any other handler gets an error when
+// it's registered.
+func (i *Installer) configuredID(handler string) (id string, ok bool) {
+	id, err := i.SubscriberIDOf(handler)
+	return id, err == nil
+}
+
+// idOwner returns the name to reserve a handler's subscriber ID under. Reserving one ID under two
+// names is a setup error. Handlers that have a fixed ID and are named in the same call to Install
+// share their claims on purpose, so they own the ID together.
 func (i *Installer) idOwner(names selection, handler string) string {
 	if i.HasOneID && !names.isWholeRouter() {
 		return strings.Join(slices.Sorted(slices.Values(names)), ", ")

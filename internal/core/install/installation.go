@@ -15,13 +15,25 @@ import (
 // installation is the state of one [Installer] on one router. Repeated calls to Install for the
 // same router share it.
 type installation struct {
-	installer    *Installer
-	handlers     *handlerSet
-	innermost    *innermost
-	idle         produced.Idle
-	leftOut      leftOutMessages
-	noCoverage   noCoverageNotice
-	readers      topicReaders
+	installer *Installer
+
+	// handlers holds the subscriber IDs of the protected handlers.
+	handlers *handlerSet
+
+	// innermost keeps our middleware last in the router's list.
+	innermost *innermost
+
+	// idle tracks the handlers that haven't received an event yet.
+	idle produced.Idle
+
+	// leftOut and noCoverage deal with the handlers that aren't protected.
+	leftOut    leftOutMessages
+	noCoverage noCoverageNotice
+
+	// readers tells a [goChannelGuard] whether a topic's handlers have stopped.
+	readers topicReaders
+
+	// searchBudget limits how long the search for renamed handlers' claims delays the startup.
 	searchBudget searchBudget
 
 	// selections has an entry for each call to Install.
@@ -55,8 +67,9 @@ func (in *installation) covers(handler string) bool {
 	})
 }
 
-// register gives a handler the subscriber ID from its parking tag if it has one, and otherwise the
-// ID from the options.
+// register gives a handler the subscriber ID that was passed to parking.Subscriber if tags has one
+// for it, and otherwise the ID from the options. The ID is reserved for owner; see
+// [Installer.idOwner].
 func (in *installation) register(handler, owner string, tags map[string]parked.Tag) error {
 	if tag := tags[handler]; hasOwnID(tag) {
 		return in.registerTagged(handler, owner, tag)
@@ -76,14 +89,6 @@ func (in *installation) expectedID(handler string) (id string, ok bool) {
 		return entry.id, true
 	}
 	return in.installer.configuredID(handler)
-}
-
-// configuredID returns the subscriber ID that the options give a handler, if any. A handler that is
-// left out or uses parking.Subscriber doesn't need one, and any other handler gets an error when
-// it's registered.
-func (i *Installer) configuredID(handler string) (id string, ok bool) {
-	id, err := i.SubscriberIDOf(handler)
-	return id, err == nil
 }
 
 // retain keeps the background jobs running and the subscriber IDs reserved for one subscription,
@@ -125,40 +130,4 @@ func (in *installation) startJobs() context.CancelFunc {
 		go tracker.WatchIdle(ctx, &in.idle, in.handlers.ids)
 	}
 	return stop
-}
-
-// HasSubscription reports whether a handler on any of the middleware's routers is subscribed to
-// topic.
-func (i *Installer) HasSubscription(topic string) bool {
-	return i.topics.has(topic)
-}
-
-// topicCounter counts the subscriptions to each topic across all installations of an [Installer].
-type topicCounter struct {
-	mu            sync.Mutex // guards subscriptions
-	subscriptions map[string]int
-}
-
-func (c *topicCounter) add(topic string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	c.subscriptions[topic]++
-}
-
-func (c *topicCounter) remove(topic string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	c.subscriptions[topic]--
-	if c.subscriptions[topic] == 0 {
-		delete(c.subscriptions, topic)
-	}
-}
-
-func (c *topicCounter) has(topic string) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	return c.subscriptions[topic] > 0
 }

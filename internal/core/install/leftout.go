@@ -2,6 +2,7 @@ package install
 
 import (
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"weak"
@@ -9,6 +10,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 )
 
@@ -46,11 +48,19 @@ func (l *leftOutMessages) has(msg *message.Message) bool {
 	return ok
 }
 
-// noCoverageNotice tells the user that every handler on a router is left out. It's logged with a
-// message rather than at startup, because more handlers may be added in between.
+// noCoverageNotice tells the user that every handler on a router is left out. It's logged when a
+// message arrives rather than at startup, because more handlers may be added in between.
 type noCoverageNotice struct {
 	isDue atomic.Bool
 	once  sync.Once
+}
+
+// updateNoCoverageNotice records whether all of the router's current handlers are left out.
+func (in *installation) updateNoCoverageNotice(router *message.Router, initialHandlers []string) {
+	// HandlerNames includes handlers added after router.Run, but it reads private fields and may
+	// find nothing. Listing a handler twice is harmless.
+	handlers := append(compat.HandlerNames(router), initialHandlers...)
+	in.noCoverage.isDue.Store(!slices.ContainsFunc(handlers, in.covers))
 }
 
 func (n *noCoverageNotice) logIfDue(logger watermill.LoggerAdapter) {

@@ -23,7 +23,9 @@ func (i *Installer) Middleware(next message.HandlerFunc) message.HandlerFunc {
 
 	return func(msg *message.Message) ([]*message.Message, error) {
 		handler := message.HandlerNameFromCtx(msg.Context())
-		if handler != "" && !i.isChosen(handler) {
+
+		// Without a router, the handler has no name to filter by and is always protected.
+		if handler != "" && !i.passesFilter(handler) {
 			return next(msg)
 		}
 		return protected(msg)
@@ -37,6 +39,9 @@ func (in *installation) middleware(next message.HandlerFunc) message.HandlerFunc
 
 	return func(msg *message.Message) ([]*message.Message, error) {
 		handler := message.HandlerNameFromCtx(msg.Context())
+
+		// The router always sets the name, so an empty one means that outer middleware has replaced
+		// the context. That's only harmless if the handler is known to be left out.
 		if handler == "" && !in.leftOut.has(msg) {
 			return nil, in.installer.holdWithoutContext()
 		}
@@ -50,6 +55,8 @@ func (in *installation) middleware(next message.HandlerFunc) message.HandlerFunc
 // protect returns a handler that has runner deliver each message to next.
 func (i *Installer) protect(runner *delivery.Runner, next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
+		// Growing the goroutine's stack once is cheaper than letting it double repeatedly. A batch
+		// handler has already grown it to the smaller size that it needs.
 		if batch.HandlerOf(msg.Context()) == nil {
 			stacks.GrowForTransaction()
 		}

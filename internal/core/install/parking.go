@@ -4,6 +4,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
+// This file connects package parking's subscribers to the middleware. A subscriber from
+// parking.Subscriber identifies itself with a tag that contains its subscriber ID. In return it
+// gets a host, which saves the user from configuring the same store and logger twice.
+
 // findParkingHost gives one of package parking's subscribers access to the middleware's store,
 // logger and subscriber IDs. The subscriber calls it through [parked.FindHost] while subscribing.
 // If this middleware doesn't know the subscriber's handler, the host is nil, which makes FindHost
@@ -42,6 +46,8 @@ func (s *subscription) hostForOwnHandler() (*parked.Host, error) {
 	return in.newHost(id), nil
 }
 
+// hostForLeftOutHandler returns the host for an unprotected handler. The options don't have to give
+// such a handler a subscriber ID, so the default, its name, stands in.
 func (in *installation) hostForLeftOutHandler(handler string) *parked.Host {
 	id, ok := in.installer.configuredID(handler)
 	if !ok {
@@ -59,7 +65,8 @@ func (in *installation) hostForTaggedHandler(handler string, tag parked.Tag) (*p
 	// A handler that was added after router.Run isn't registered under the tag's ID yet.
 	entry, ok := in.handlers.find(handler)
 	if !ok || entry.id != tag.SubscriberID {
-		if err := in.registerTagged(handler, handler, tag); err != nil {
+		owner := handler
+		if err := in.registerTagged(handler, owner, tag); err != nil {
 			return nil, err
 		}
 	}

@@ -53,6 +53,7 @@ func (p *publisher) startRecovery(ctx context.Context, subscriberID string, clos
 	}
 
 	p.recovery.start(func() context.CancelFunc {
+		// The installer tells the recovery which topics the middleware's handlers consume.
 		return tracker.Recover(ctx, subscriberID, p.Publisher, p.installer, closing)
 	})
 }
@@ -70,6 +71,7 @@ func (r *recovery) start(launch func() context.CancelFunc) {
 }
 
 func (r *recovery) close() {
+	// Using up once prevents a later start, and waits for a start that's in progress.
 	r.once.Do(func() { r.stop = func() {} })
 	r.stop()
 }

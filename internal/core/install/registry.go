@@ -18,7 +18,8 @@ var registry = struct {
 	// mu guards both maps, and the isReleased field of every handlerSet.
 	mu sync.Mutex
 
-	// owners records which sets have reserved each subscriber ID, and for which owner.
+	// owners records which sets have reserved each subscriber ID, and for which owner (see
+	// [registration]). Several sets can reserve an ID, as long as the owner is the same.
 	owners map[subscriberKey]map[*handlerSet]string
 
 	// starting holds each router's installations while its plugins run, so that separate calls to
@@ -58,6 +59,7 @@ type handlerSet struct {
 	// byName maps handler names to *registration. Deliveries read it without locking the registry.
 	byName sync.Map
 
+	// isReleased keeps a message that's still in flight from reserving an ID after release.
 	isReleased bool
 }
 
@@ -115,7 +117,9 @@ func (s *handlerSet) ensureID(installer *Installer, handler string) (string, err
 	if err != nil {
 		return "", err
 	}
-	if err := s.register(handler, handler, installer.keyOf(id)); err != nil {
+
+	owner := handler
+	if err := s.register(handler, owner, installer.keyOf(id)); err != nil {
 		return "", err
 	}
 	return id, nil

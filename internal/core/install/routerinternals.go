@@ -1,24 +1,21 @@
 package install
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"reflect"
 	"slices"
-	"sync/atomic"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// This file holds the code that depends on how Watermill's router works internally. See "Reliance
-// on call stacks and private fields" in CONTRIBUTING.md for the tests that cover it.
+// This file matches subscribers and publishers to their handlers. Like [innermost], it depends on
+// how Watermill's router works internally. See "Reliance on call stacks and private fields" in
+// CONTRIBUTING.md for the tests that cover it.
 
 // decorate makes the router wrap each handler's publisher in a [publisher], and its subscriber in a
 // [subscription].
@@ -76,7 +73,7 @@ func (d *decorator) wrapSubscriber(sub message.Subscriber) (message.Subscriber, 
 			"so messages could reach the wrong publisher; use a version from docs/versions.md", fault.ErrSetup)
 	}
 
-	d.installation.innermost.waitAndExtendList()
+	d.installation.innermost.prepareForNextHandler()
 	d.installation.completeStartup(d.router, d.initialHandlers)
 	d.installation.updateNoCoverageNotice(d.router, d.initialHandlers)
 
@@ -89,108 +86,6 @@ func (d *decorator) wrapSubscriber(sub message.Subscriber) (message.Subscriber, 
 	d.pendingPublisher = nil
 	d.expectsSubscriber = false
 	return s, nil
-}
-
-// innermost keeps our middleware inside all of a router's other middleware. Anything further in
-// would run inside the transaction, where swallowing an error, as PoisonQueue does, commits the
-// failed attempt.
-//
-// A router can only append middleware, and the user may append more after router.Run. So we append
-// another copy of ours for each handler that starts late, and every copy but the last does nothing.
-//
-// Router.AddMiddleware doesn't lock the middleware list, and each handler reads the list in its own
-// goroutine as it starts. We therefore wait until one handler has read the list before appending
-// for the next. If Watermill changes when the list is read, other middleware could end up inside
-// the transaction.
-//
-// The fields need no mutex, because the router starts one handler at a time under its own lock.
-// Only activeCopy and listRead change in the handlers' goroutines.
-type innermost struct {
-	router     *message.Router
-	middleware message.HandlerMiddleware
-
-	// copies counts the copies appended so far, which are numbered from 1.
-	copies int64
-
-	// activeCopy is the number of the newest copy that has wrapped a handler.
-	activeCopy atomic.Int64
-
-	// listRead receives a value each time a handler has read the middleware list.
-	listRead chan struct{}
-
-	// previousStopped is closed when the handler that subscribed last is stopped. It's nil if there
-	// is no handler to wait for.
-	previousStopped <-chan struct{}
-}
-
-func newInnermost(router *message.Router, middleware message.HandlerMiddleware) *innermost {
-	return &innermost{
-		router:     router,
-		middleware: middleware,
-		listRead:   make(chan struct{}, 1),
-	}
-}
-
-// addCopy appends a copy of the middleware to the router.
-func (m *innermost) addCopy() {
-	m.copies++
-	number := m.copies
-
-	m.router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
-		return m.applyCopy(number, next)
-	})
-}
-
-// applyCopy wraps a handler in the middleware, unless a newer copy has already done so. The router
-// wraps a handler from the inside out, so the newest copy gets here first.
-func (m *innermost) applyCopy(number int64, next message.HandlerFunc) message.HandlerFunc {
-	if number < m.activeCopy.Load() {
-		return next
-	}
-	m.activeCopy.Store(number)
-
-	select {
-	case m.listRead <- struct{}{}:
-	default:
-	}
-	return m.middleware(next)
-}
-
-// waitAndExtendList waits until the middleware list is safe to change, and prepares it for the
-// handler that the router is about to start.
-func (m *innermost) waitAndExtendList() {
-	m.waitForPreviousHandler()
-
-	// Handlers that start with the router keep the copy that Install's plugin added, because some
-	// programs deliberately use a later plugin to run middleware inside the transaction.
-	if m.router.IsRunning() {
-		m.addCopy()
-	}
-}
-
-// expectListRead records that a handler has subscribed with ctx and is about to read the middleware
-// list.
-func (m *innermost) expectListRead(ctx context.Context) {
-	m.previousStopped = ctx.Done()
-}
-
-// waitForPreviousHandler waits until the handler that subscribed last has read the middleware list.
-// There's no timeout as long as that handler may still run, because a newer copy would disable all
-// of the handler's copies and leave it unprotected.
-func (m *innermost) waitForPreviousHandler() {
-	if m.previousStopped == nil {
-		return
-	}
-
-	select {
-	case <-m.listRead:
-	case <-m.previousStopped:
-		select {
-		case <-m.listRead:
-		case <-time.After(limits.HandlerStart):
-		}
-	}
-	m.previousStopped = nil
 }
 
 // findHandler returns the name of the handler that s belongs to. Watermill only reveals the name in

@@ -14,6 +14,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
+// Each call to Install adds its own plugin to the router. While those plugins run, they find each
+// other's installations in registry.starting. Its pointers are weak, so that a router that fails to
+// start can be garbage collected, which releases its subscriber IDs.
+
 // ensureInstallation returns this Installer's installation on a router that is starting, and
 // creates it if necessary. It also returns the installations of all middlewares on that router so
 // far.
@@ -79,12 +83,6 @@ func (in *installation) completeStartup(router *message.Router, initialHandlers 
 		in.logLeftOutHandlers(initialHandlers, installations)
 		in.logUnknownIsolatedIDs()
 	}
-}
-
-// updateNoCoverageNotice records whether all of the router's current handlers are left out.
-func (in *installation) updateNoCoverageNotice(router *message.Router, initialHandlers []string) {
-	handlers := append(compat.HandlerNames(router), initialHandlers...)
-	in.noCoverage.isDue.Store(!slices.ContainsFunc(handlers, in.covers))
 }
 
 // logLeftOutHandlers lists the handlers that none of the router's middlewares protects.

@@ -19,7 +19,10 @@ import (
 // subscription wraps one handler's subscriber. That lets it see when the handler starts and stops,
 // and see each message before any middleware does.
 type subscription struct {
+	// The marker keeps outer wrappers from inspecting the broker's subscriber, so that settings are
+	// checked and pauses enforced only once.
 	_ compat.Boundary
+
 	message.Subscriber
 
 	installation *installation
@@ -30,8 +33,8 @@ type subscription struct {
 
 	firstEvent sync.Once
 
-	// closing is closed when the subscription's context is canceled.
-	closing <-chan struct{}
+	// ctxDone is closed when the subscription's context is canceled.
+	ctxDone <-chan struct{}
 
 	// onClose holds the functions that Close calls. Close can't leave this to the subscription's
 	// context, because if the handler was added after router.Run, that context may not be canceled
@@ -44,9 +47,14 @@ type subscription struct {
 //nolint:contextcheck // Messages and background jobs have their own contexts.
 func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	in := s.installation
+
+	// The subscription ends when subscribing fails, ctx is canceled or the broker closes its
+	// channel. Each of those calls release, and only the first call counts.
 	release := in.retain(topic)
 	in.readers.add(ctx, topic)
 
+	// The lookup can fail, for example if another plugin has wrapped the subscriber. The handler is
+	// then still protected, but misses the steps that need its name up front.
 	handler, isFound := s.findHandler()
 	if isFound {
 		ctx = s.prepareHandler(ctx, handler, topic)
@@ -66,11 +74,14 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 	}
 
 	shutdown, beginShutdown := inbound.NewShutdown(ctx)
-	s.closing = ctx.Done()
+	s.ctxDone = ctx.Done()
 	s.onClose = append(s.onClose, beginShutdown)
+
+	// A handler that wasn't found may be covered, so it gets the guard too.
 	if !isFound || in.covers(handler) {
 		s.guardGoChannel(shutdown.Closing)
 	}
+
 	context.AfterFunc(ctx, release)
 
 	out := make(chan *message.Message)
@@ -108,7 +119,7 @@ func (s *subscription) Delivered(ctx context.Context, subscriberID string) {
 	s.firstEvent.Do(func() {
 		s.installation.idle.Settle(subscriberID)
 		if s.publisher != nil {
-			s.publisher.startRecovery(ctx, subscriberID, s.closing)
+			s.publisher.startRecovery(ctx, subscriberID, s.ctxDone)
 		}
 	})
 }

@@ -112,7 +112,8 @@ func (f *Failures) Flush() error {
 // sweepIfSaved deletes a successful event's earlier error if this process saved one.
 func (f *Failures) sweepIfSaved(ctx context.Context, result event.Result) {
 	// A nested handler leaves this to the periodic sweep, or it could end up waiting for the
-	// connection that its caller holds.
+	// connection that its caller holds. Checking saveCount skips the lookup in a process where
+	// nothing has failed.
 	if f.saveCount.Load() == 0 || result.IsNested {
 		return
 	}
@@ -148,9 +149,8 @@ func (f *Failures) save(ctx context.Context, result event.Result) {
 		key.EventID = ""
 	}
 
-	select {
-	case f.activeSaves <- struct{}{}:
-	case <-time.After(limits.CleanupTimeout):
+	isReserved := f.reserveSave()
+	if !isReserved {
 		f.logger.Error(notSavedMessage, errSlowSave, result.Fields())
 		return
 	}
@@ -160,7 +160,7 @@ func (f *Failures) save(ctx context.Context, result event.Result) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		defer func() { <-f.activeSaves }()
+		defer f.releaseSave()
 
 		if err := f.write(ctx, key, result, text); err != nil {
 			f.logger.Error(notSavedMessage, err, result.Fields())
@@ -172,6 +172,20 @@ func (f *Failures) save(ctx context.Context, result event.Result) {
 		// The process could exit without calling Flush, so this is the last chance to wait.
 		wait.ClosesWithin(done, limits.LastSaveWait)
 	}
+}
+
+// reserveSave waits until another save may start, and returns false if that takes too long.
+func (f *Failures) reserveSave() bool {
+	select {
+	case f.activeSaves <- struct{}{}:
+		return true
+	case <-time.After(limits.CleanupTimeout):
+		return false
+	}
+}
+
+func (f *Failures) releaseSave() {
+	<-f.activeSaves
 }
 
 // write calls [FailureLog.Save] with a time limit, and returns a panic as an error.

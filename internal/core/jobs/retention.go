@@ -113,6 +113,8 @@ func (r *Retention) purge(subscriberID string, run purgeRun) {
 			fields.Add(watermill.LogFields{"deleted": deleted, "err": err.Error()}))
 	}
 
+	// The backlog has lasted until the next purge is due, so start that one without waiting for an
+	// event or the timer.
 	r.purgeIfDue(subscriberID, triggerTimer)
 }
 
@@ -137,6 +139,7 @@ func (r *Retention) deleteExpired(ctx context.Context, subscriberID string, run 
 		return r.Store.Purge(ctx, subscriberID, r.Period)
 	}
 
+	// Nothing shows that the broker is working, so any claim may still be needed.
 	if !run.hasDelivery {
 		return 0, nil
 	}
@@ -160,6 +163,7 @@ func (r *Retention) wasActiveInMiddleThird(ctx context.Context, subscriberID str
 		return false
 	}
 
+	// Activity has its own guard so that a panic, like an error, doesn't stop the purge.
 	var counts []int64
 	err := fault.Guard(func() (err error) {
 		counts, err = r.Store.Activity(ctx, subscriberID, r.Period, intervals)

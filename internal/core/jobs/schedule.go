@@ -17,9 +17,13 @@ type purgeSchedule struct {
 	// mu guards all the fields below.
 	mu sync.Mutex
 
-	nextPurgeAt         time.Time
-	hasPendingDelivery  bool
-	pendingDeliveryAt   time.Time
+	nextPurgeAt time.Time
+
+	// One delivery at a time waits to be confirmed, and any others in the meantime are ignored.
+	hasPendingDelivery bool
+	pendingDeliveryAt  time.Time
+
+	// confirmedDeliveryAt is zero until the first delivery is confirmed.
 	confirmedDeliveryAt time.Time
 }
 
@@ -75,6 +79,8 @@ func (s *purgeSchedule) updateDeliveriesLocked(trigger purgeTrigger, now time.Ti
 func (s *purgeSchedule) scheduleNextLocked(now time.Time) {
 	isFirstPurge := s.nextPurgeAt.IsZero()
 	if isFirstPurge {
+		// The first purge has no confirmed delivery to go by, so try again as soon as there can be
+		// one.
 		s.nextPurgeAt = now.Add(limits.FirstPurgeDelay)
 	} else {
 		s.nextPurgeAt = now.Add(limits.PurgeInterval)

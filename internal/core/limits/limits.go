@@ -92,6 +92,9 @@ const (
 	// CleanupTimeout limits ROLLBACK, which is safe to abandon because closing the session rolls
 	// back too. It also limits AfterCommit callbacks, since they delay the ack. COMMIT has no
 	// timeout, because the next attempt would take just as long.
+	//
+	// Short bookkeeping work, such as polling for a pause or sweeping saved errors, uses the same
+	// limit.
 	CleanupTimeout = 10 * time.Second
 
 	// BackgroundTimeout limits work that no message is waiting for. If a deletion times out, the
@@ -242,7 +245,7 @@ const (
 	LedgerGrace = ShutdownGrace + 2*time.Second
 
 	// LastSaveWait is how long to wait for failed events' errors to be saved. A running handler can
-	// block those writes too.
+	// block those writes too. The total of 20 seconds stays within the router's limit.
 	LastSaveWait = ShutdownGrace + 17*time.Second
 
 	// CloseTimeout is how long to wait for the recovery of unpublished messages to stop, and then
@@ -339,8 +342,8 @@ const (
 
 // Bounds on searches.
 const (
-	// MaxWrappers stops the search for an optional interface from looping forever if an Unwrap
-	// method returns its own receiver.
+	// MaxWrappers stops a search through nested stores, subscribers, publishers or contexts from
+	// looping forever if they refer to each other.
 	MaxWrappers = 100
 
 	// MaxStackDepth is how many stack frames are searched for an inner middleware.Retry.

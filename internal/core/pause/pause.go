@@ -1,7 +1,7 @@
 // Package pause keeps events away from a handler while an operator has paused it.
 //
 // A pause is a row in the claims table, so it needs no extra table or privilege. In each instance,
-// a [Switch] polls for that row, and [Subscribe] stops delivering messages while the switch is on.
+// a [Switch] polls for that row, and [Subscribe] stops delivering messages while the row exists.
 package pause
 
 import (

@@ -66,7 +66,8 @@ type heartbeat struct {
 }
 
 // renewHeartbeat writes a new heartbeat if the handler is paused but still running events, and
-// deletes the previous one.
+// deletes the previous one. Both statements share one timeout. It returns the new heartbeat even
+// after an error, so that the next poll deletes it.
 //
 // An operator must not undo a handler's work until it has really stopped, and needs the heartbeats
 // because its open transactions aren't visible. A crash, a shutdown or a failed statement can leave

@@ -12,8 +12,8 @@ import (
 )
 
 // Subscribe is like sub.Subscribe, but delivers no messages while the [Switch] in ctx, if any, is
-// on. If the broker is known to keep events without a subscription, it unsubscribes during a pause.
-// Otherwise it stays subscribed and withholds the messages.
+// paused. If the broker is known to keep events without a subscription, it unsubscribes during a
+// pause. Otherwise it stays subscribed and withholds the messages.
 //
 // The subscriber wrappers in packages install and parking each call Subscribe, so the calls may be
 // nested. Only the innermost one enforces the pause, which keeps the wrappers themselves
@@ -36,6 +36,7 @@ func Subscribe(ctx context.Context, sub message.Subscriber, topic string) (<-cha
 		return nil, err
 	}
 
+	// Check only after subscribing, so that a nested call gets to enforce the pause first.
 	wasEnforced := s.isEnforced.Swap(true)
 	if wasEnforced {
 		return received, nil
@@ -71,6 +72,8 @@ func (s *Switch) forwardWhileActive(
 		// subscriber that keeps redelivering with an expired context really is a problem.
 		expiredDuringPause := msg.Context().Err() != nil && time.Since(resumedAt) < limits.PauseGrace
 		if expiredDuringPause {
+			// The delay prevents a busy loop if the message comes straight back with an expired
+			// context.
 			wait.Sleep(ctx, limits.FirstBackoff)
 			msg.Nack()
 			continue

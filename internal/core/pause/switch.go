@@ -58,7 +58,7 @@ func From(ctx context.Context) *Switch {
 	return s
 }
 
-// IsPaused reports whether the handler must not start any events. A nil Switch is never on.
+// IsPaused reports whether the handler must not start any events. A nil Switch is never paused.
 func (s *Switch) IsPaused() bool {
 	return s != nil && s.phase.Load().state != stateActive
 }

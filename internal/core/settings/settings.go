@@ -54,6 +54,8 @@ func Check(ctx context.Context, handler Handler, sub message.Subscriber, topic s
 	competitor := r.register(ctx)
 	if competitor != nil {
 		logCompetition(r, competitor)
+
+		// Tell the subscribers of kafkamessage and amqpmessage not to log the problem again.
 		ctx = context.WithValue(ctx, contract.CompetesKey{}, true)
 	}
 
@@ -69,10 +71,10 @@ func resolveHandler(ctx context.Context, own Handler) Handler {
 		return own
 	}
 
-	if outer.isProtected() || !own.isProtected() {
-		return outer
+	if own.isProtected() && !outer.isProtected() {
+		return own
 	}
-	return own
+	return outer
 }
 
 // logUnsafeSettings logs each setting that can lose events. Any of them may be deliberate, so they

@@ -11,7 +11,7 @@ import (
 
 // checkEventID warns, once per subscriber ID, if the key function has overlooked an ID in the
 // message. We can't just switch to that ID, because the stored claims depend on the key function,
-// so only the user can change it.
+// so only the user can change it. plainID is the event ID without a shard suffix.
 func (l *Listener) checkEventID(info event.Info, msg *message.Message, plainID string) {
 	subscriber := l.subscriber(info.SubscriberID)
 	if subscriber.hasLoggedID.Load() {
@@ -38,15 +38,26 @@ type idWarning struct {
 // eventIDWarning returns the warning for msg's event ID, if it needs one.
 func (l *Listener) eventIDWarning(msg *message.Message, plainID string) (idWarning, bool) {
 	if l.HasOwnKey {
-		if !l.Events.BOMChangesID(msg, plainID) {
-			return idWarning{}, false
-		}
+		return l.byteOrderMarkWarning(msg, plainID)
+	}
+	return unusedIDWarning(msg)
+}
 
-		const line = "idempotency: a byte order mark changes the ID of a CloudEvent, " +
-			"so repeats may be processed twice; remove the mark in the producer, or set WithKey(CloudEventKey)"
-		return idWarning{label: logs.ByteOrderMark, line: line}, true
+// byteOrderMarkWarning checks whether a byte order mark in the payload changes the ID that the
+// user's key function returns.
+func (l *Listener) byteOrderMarkWarning(msg *message.Message, plainID string) (idWarning, bool) {
+	if !l.Events.BOMChangesID(msg, plainID) {
+		return idWarning{}, false
 	}
 
+	const line = "idempotency: a byte order mark changes the ID of a CloudEvent, " +
+		"so repeats may be processed twice; remove the mark in the producer, or set WithKey(CloudEventKey)"
+	return idWarning{label: logs.ByteOrderMark, line: line}, true
+}
+
+// unusedIDWarning checks whether the default key function uses the UUID although msg has a better
+// ID.
+func unusedIDWarning(msg *message.Message) (idWarning, bool) {
 	overlooked, suggestedKey := event.SuggestKey(msg)
 	if overlooked == "" {
 		return idWarning{}, false

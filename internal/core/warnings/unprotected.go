@@ -69,7 +69,11 @@ var missWarnings = [...]struct {
 
 // writeState is what a [Listener] knows about one handler's writes.
 type writeState struct {
+	// statements detects the statements that the handler runs without its context.
 	statements unjoined.Watcher
+
+	// hasMissed, indexed by [handlerctx.Miss], and hasOuterTx record the mistakes seen so far, so
+	// that each is logged only once.
 	hasMissed  [len(missWarnings)]atomic.Bool
 	hasOuterTx atomic.Bool
 

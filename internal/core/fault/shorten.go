@@ -1,0 +1,46 @@
+package fault
+
+import (
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// Shorten limits err's message to [limits.MaxErrorText] bytes. An error that already fits isn't
+// wrapped, because outer middleware may compare it with ==.
+func Shorten(err error) error {
+	text := err.Error()
+	if len(text) <= limits.MaxErrorText {
+		return err
+	}
+	return shortError{text: cutMiddle(text), cause: err}
+}
+
+// cutMiddle shortens an overlong message. It keeps the end, which describes the innermost cause.
+func cutMiddle(text string) string {
+	const gap = " ... (the log has the whole text) ... "
+	const tailLength = limits.MaxErrorText / 4
+	const headLength = limits.MaxErrorText - tailLength - len(gap)
+
+	head := text[:headLength]
+	tail := text[len(text)-tailLength:]
+
+	// Either cut may have split a multibyte character.
+	return strings.ToValidUTF8(head+gap+tail, "")
+}
+
+// shortError truncates the message of an error that exceeds [limits.MaxErrorText].
+type shortError struct {
+	text  string
+	cause error
+}
+
+// Error returns the shortened message.
+func (e shortError) Error() string {
+	return e.text
+}
+
+// Unwrap returns the original error.
+func (e shortError) Unwrap() error {
+	return e.cause
+}

@@ -1,0 +1,93 @@
+package inbound
+
+import (
+	"context"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// directAttempt manages the handler's context for one attempt when the middleware is used without
+// Install.
+//
+// All it has to go on is the message's context. It extends that context's deadline by the time the
+// claim took, and since it can't see the router, it treats any cancellation of a router's message
+// as a possible shutdown.
+type directAttempt struct {
+	deadlines *Deadlines
+
+	// timeout is the time that was left before the claim. It's only valid if hasTimeout is true.
+	timeout    time.Duration
+	hasTimeout bool
+
+	hasGracePeriod bool
+
+	// cancel and stopWatching are nil unless the handler has been given its own context.
+	cancel       context.CancelFunc
+	stopWatching func() bool
+}
+
+func newDirectAttempt(d *Deadlines) *directAttempt {
+	deadline, hasDeadline := d.Ctx.Deadline()
+	return &directAttempt{
+		deadlines:      d,
+		timeout:        time.Until(deadline),
+		hasTimeout:     hasDeadline,
+		hasGracePeriod: needsGracePeriod(d.Ctx),
+	}
+}
+
+// startHandler starts the handler's timeout and returns its context.
+func (a *directAttempt) startHandler() context.Context {
+	d := a.deadlines
+	needsOwnContext := a.hasTimeout || a.hasGracePeriod
+	if !needsOwnContext || d.IsRecalled() {
+		return d.Ctx
+	}
+
+	handlerCtx, cancel := a.detachedContext()
+	a.cancel = cancel
+
+	// Pass on a cancellation after the grace period, if there is one. An expired deadline is
+	// ignored, because the handler has its own.
+	a.stopWatching = context.AfterFunc(d.Ctx, func() {
+		//nolint:contextcheck // Only the broker's context has the cause.
+		if a.hasGracePeriod && !isRevoked(d.Ctx) {
+			wait.Sleep(handlerCtx, limits.ShutdownGrace)
+		}
+		if d.IsRecalled() {
+			cancel()
+		}
+	})
+	return handlerCtx
+}
+
+// end cancels the handler's context.
+func (a *directAttempt) end() {
+	if a.stopWatching != nil {
+		a.stopWatching()
+		a.cancel()
+	}
+}
+
+// detachedContext returns a context that has the message's values and a fresh timeout, and isn't
+// canceled along with the message's context.
+func (a *directAttempt) detachedContext() (context.Context, context.CancelFunc) {
+	ctx := context.WithoutCancel(a.deadlines.Ctx)
+	if a.hasTimeout {
+		return context.WithTimeout(ctx, a.timeout)
+	}
+	return context.WithCancel(ctx)
+}
+
+// needsGracePeriod reports whether a handler should keep running for a while after ctx is canceled.
+func needsGracePeriod(ctx context.Context) bool {
+	canRouterCancel := ctx.Done() != nil && message.HandlerNameFromCtx(ctx) != ""
+
+	// A nested handler shares its caller's grace period.
+	return canRouterCancel && handlerctx.From(ctx) == nil
+}
