@@ -45,11 +45,14 @@ func (a *sizeAdvisor) observe(b *batch, members []*Member) (advice string, hasAd
 }
 
 func singleEventAdvice(m *Member) string {
+	hasParallelSubscriber := m.slot != nil
+	isOrdered := m.position != nil
+
 	switch {
-	case m.slot == nil:
+	case !hasParallelSubscriber:
 		return oneByOnePrefix +
 			"its subscriber delivers too few at once, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
-	case m.position != nil:
+	case isOrdered:
 		return oneByOnePrefix + fixOrderedHandler
 	default:
 		return oneByOnePrefix + "let the subscriber deliver many at once, and " + fixOrderingKeys
@@ -57,7 +60,8 @@ func singleEventAdvice(m *Member) string {
 }
 
 func smallBatchAdvice(m *Member) string {
-	if m.position != nil {
+	isOrdered := m.position != nil
+	if isOrdered {
 		return "idempotency: batches stay small, although many events wait; " + fixOrderedHandler
 	}
 	return "idempotency: batches stay small, because events wait for others with their ordering key; " + fixOrderingKeys
@@ -98,16 +102,16 @@ func (s *singleEventStreak) showsBusyHandler() bool {
 		return false
 	}
 
-	quarter := time.Since(s.since) / 4
+	quarterOfStreak := time.Since(s.since) / 4
 
 	// With two messages in flight, a handler that has a backlog is hardly ever idle.
 	if s.hasWaited {
-		return s.busy >= 3*quarter
+		return s.busy >= 3*quarterOfStreak
 	}
 
 	// With only one, the handler also waits for the broker between messages, which can take a few
 	// times as long as handling them.
-	return s.busy >= quarter
+	return s.busy >= quarterOfStreak
 }
 
 // smallBatchStreak tracks consecutive small batches, and the backlog behind their events.

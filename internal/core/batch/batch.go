@@ -11,6 +11,8 @@
 package batch
 
 import (
+	"context"
+
 	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
@@ -79,8 +81,12 @@ func (r *Runner) Try(h *Handler, m *Member) Result {
 	if m.result.Committed != nil || m.result.Err != nil {
 		return m.result
 	}
+	return r.returnToDelivery(ctx, h, m, hasTried)
+}
 
-	// The delivery now skips the event or runs it alone, and must not overtake earlier events.
+// returnToDelivery waits until the delivery may skip the event or run it alone, without overtaking
+// earlier events. hasTried reports whether an earlier attempt has already called [Runner.Try].
+func (r *Runner) returnToDelivery(ctx context.Context, h *Handler, m *Member, hasTried bool) Result {
 	if !m.position.waitUntilFirst(ctx) {
 		return Result{Err: errOutOfOrder}
 	}
@@ -91,8 +97,9 @@ func (r *Runner) Try(h *Handler, m *Member) Result {
 		return m.result
 	}
 
-	// Take the slot back only once, since every call starts a goroutine that can block for as long
-	// as an outage lasts.
+	// An event that runs alone counts against the subscriber's concurrency limit again. Take its
+	// slot back only once, since every call starts a goroutine that can block for as long as an
+	// outage lasts.
 	if !hasTried {
 		m.slot.TakeBack()
 	}
@@ -114,6 +121,7 @@ func (r *Runner) join(h *Handler, m *Member, onJoined func()) {
 		probeOf(m.Deadlines.Ctx).beforeBegin(&h.queue, b)
 		members := h.queue.begin(b)
 
+		// The member's own attempt stands in for a batch of one, so there's no release to wait for.
 		if canRunAlone(members) {
 			endBatch := func() { r.endBatch(h, b, members) }
 			m.verdict = verdictOnlyMember

@@ -25,10 +25,16 @@ type Member struct {
 	Deadlines *inbound.Deadlines
 	Parker    *parked.Parker
 
-	slot     inbound.Slot
+	// slot is the message's share of the subscriber's concurrency limit. It's nil unless the
+	// subscriber is kafkamessage.Parallel or amqpmessage.ParallelByKey.
+	slot inbound.Slot
+
+	// position is nil unless the handler is ordered and its subscriber can deliver several events
+	// with one ordering key at once.
 	position *position
-	verdict  verdict
-	result   Result
+
+	verdict verdict
+	result  Result
 
 	// hasTriedClaim reports whether the store has been asked to claim the event.
 	hasTriedClaim bool
@@ -102,7 +108,7 @@ const (
 )
 
 // Attempted unblocks the batches and events that are waiting for the member's attempt. The outcome
-// is empty if the attempt failed.
+// is zero if the attempt failed.
 func (m *Member) Attempted(outcome event.Outcome) {
 	if outcome == event.Processed || outcome == event.Duplicate {
 		m.position.settle()

@@ -50,8 +50,8 @@ type eventStatus struct {
 	// commit belongs to the latest round that included the event.
 	commit atomic.Pointer[commit]
 
-	// rejoined tells the next event to follow this one into another batch. The events pass the same
-	// channel along, and the last one to follow closes it.
+	// rejoined tells the next event to follow this one into another batch. The value is the
+	// allJoined channel, which the events pass along until the last one to follow closes it.
 	rejoined chan chan struct{}
 
 	// ended is closed when the event is settled, or when the next event should stop waiting for
@@ -114,6 +114,7 @@ func Postpone(ctx context.Context, err error) bool {
 		return false
 	}
 
+	// p isn't nil here, because an event without a position is always first.
 	p.keyQueue.Postpone()
 	p.arrival.Msg.Nack()
 	return true
@@ -195,6 +196,8 @@ func (p *position) waitToRejoin(ctx context.Context) (allJoined chan struct{}, o
 	case <-p.previous.ended:
 	case <-ctx.Done():
 	}
+
+	// There's no event to follow, so this one creates the channel that later events pass along.
 	return make(chan struct{}), p.isFirst()
 }
 

@@ -4,10 +4,8 @@ import (
 	"bytes"
 	"context"
 	"slices"
-	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 )
@@ -52,6 +50,9 @@ func (r *Runner) runRounds(h *Handler, members []*Member, letNextBegin func()) e
 
 // runTransaction claims the round's fresh events, runs the handler and commits. The first event's
 // deadlines apply to the whole transaction.
+//
+// It returns nil without committing if it finds duplicates or the members aren't all admitted. The
+// members that still have no verdict then get another round.
 func (r *Runner) runTransaction(h *Handler, rd *round, letNextBegin func()) error {
 	defer close(rd.commit.ended)
 
@@ -90,7 +91,9 @@ func (r *Runner) runTransaction(h *Handler, rd *round, letNextBegin func()) erro
 		}
 	}
 
-	end := transaction.Run(handlerCtx, tx, &w.events[0].ctx, w, watch)
+	// Run manages only one event's context, and w looks after the others.
+	firstEventCtx := &w.events[0].ctx
+	end := transaction.Run(handlerCtx, tx, firstEventCtx, w, watch)
 	w.recordResults(end, watch.Took)
 	if end.Err != nil {
 		return end.Err
@@ -169,6 +172,7 @@ func (rd *round) admit() bool {
 		if m.isRecalled() {
 			m.verdict = verdictAlone
 		} else if err := m.Admit(); err != nil {
+			// The event's own attempt repeats the check, and handles the error.
 			m.verdict = verdictAlone
 		}
 	}
@@ -195,49 +199,4 @@ func (rd *round) recordCopies(tx transaction.Tx) {
 			}
 		}
 	}
-}
-
-// finish ends a round whose members all have a committed claim. One event's AfterCommit callback
-// may act for the whole batch, so the callbacks run here, before any message can be acked.
-func (rd *round) finish() {
-	timeout := limits.CleanupTimeout
-	for _, m := range rd.members {
-		m.verdict = verdictFinished
-
-		hasTimedOut := m.runAfterCommit(timeout)
-		if hasTimedOut {
-			timeout = shortenTimeout(timeout, len(rd.members))
-		}
-	}
-
-	for _, m := range rd.members {
-		m.position.settle()
-	}
-	rd.commit.hasSucceeded = true
-}
-
-// runAfterCommit runs the event's AfterCommit callbacks, if it was this delivery that processed the
-// event.
-func (m *Member) runAfterCommit(timeout time.Duration) (hasTimedOut bool) {
-	handlerCtx := m.result.Committed
-
-	// If a duplicate's claim is our own, the COMMIT that got no response did succeed.
-	if handlerCtx == nil && m.result.UnknownCommit.Wrote(m.result.Duplicate) {
-		handlerCtx = m.result.UnknownCommit.Handler
-	}
-	if handlerCtx == nil {
-		return false
-	}
-
-	return handlerCtx.RunAfterCommit(m.Deadlines.Ctx, timeout, m.Info)
-}
-
-// shortenTimeout returns the timeout for the remaining AfterCommit callbacks once one has timed
-// out. If they all hang, they take less than three full timeouts in total. If only one hangs, the
-// others still have enough time.
-func shortenTimeout(timeout time.Duration, memberCount int) time.Duration {
-	const divisor = 4
-
-	equalShare := limits.CleanupTimeout / time.Duration(memberCount)
-	return max(timeout/divisor, equalShare)
 }

@@ -46,6 +46,7 @@ func (r *Runner) runBatch(h *Handler, b *batch, members []*Member) {
 			suspects = max(suspects-len(part), 0)
 		}
 
+		// A released member may take its slot back, so the lending has to finish first.
 		waitForLending()
 		remaining = b.releaseDecided(remaining)
 	}
@@ -97,7 +98,7 @@ func (r *Runner) handleFailure(h *Handler, b *batch, part []*Member, began time.
 		r.logFailure(h, b, part, err)
 	}
 
-	return h.chargeAndEvict(part, time.Since(began))
+	return h.countFailure(part, time.Since(began))
 }
 
 // disableBatches makes the handler's events run alone from now on, and logs the reason once.
@@ -132,9 +133,9 @@ func (r *Runner) logFailure(h *Handler, b *batch, part []*Member, err error) {
 	r.Logger.Info("idempotency: batch failed; its events run again in smaller ones", fields)
 }
 
-// chargeAndEvict charges a failed part to its members. Those that the search has already delayed
-// too much leave to run alone, and chargeAndEvict returns how many stay.
-func (h *Handler) chargeAndEvict(part []*Member, took time.Duration) (suspects int) {
+// countFailure counts a failed part against its members. Those that the search has already delayed
+// too much leave to run alone, and countFailure returns how many stay.
+func (h *Handler) countFailure(part []*Member, took time.Duration) (suspects int) {
 	// Every full second counts as another failure, so that the search doesn't sit through a long
 	// timeout over and over.
 	cost := 1 + int(took/time.Second)

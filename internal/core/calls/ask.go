@@ -28,6 +28,8 @@ func (c *Calls) Ask(call *Pending, rollbackCause error) ([]byte, error) {
 	return response, nil
 }
 
+// lookUpOrSchedule implements [Calls.Ask]. An earlier call that got no response is scheduled like a
+// new one, and the ledger then decides whether it may be repeated.
 func (c *Calls) lookUpOrSchedule(call *Pending, rollbackCause error) ([]byte, error) {
 	made := c.made[call.ID]
 	isSame := made != nil && isSameRequest(made.request, call.Request)

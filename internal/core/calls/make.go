@@ -13,6 +13,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
+// noFault is the placeholder kind that accompanies a nil error. It equals [fault.Handler], so only
+// the error shows whether a step succeeded.
+const noFault fault.Kind = 0
+
 var errInProgress = errors.New("an earlier attempt or another delivery may still be making it")
 
 // MakePending obtains and saves the response that the handler's latest run asked for. The caller
@@ -22,12 +26,13 @@ func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
 	call := c.pending
 	kind, err = c.complete(ctx, call)
 
+	// A missing ledger is blamed on the database too, but leaves nothing unsaved.
 	c.hasLedgerFailed = kind == fault.Database && c.Ledger != nil
 	c.isRerunRequested = err == nil
 	if err != nil {
 		return kind, fault.WithCallID(call.ID, err)
 	}
-	return 0, nil
+	return noFault, nil
 }
 
 // complete takes the call through whichever steps it still needs.
@@ -42,7 +47,8 @@ func (c *Calls) complete(ctx context.Context, call *Pending) (fault.Kind, error)
 
 	// An earlier attempt may have obtained the response and then failed to save it.
 	if !call.hasResponseToSave() {
-		// If this fails, the handler's next run asks for the call again.
+		// If this fails, the handler's next run asks for the call again. Only an unsaved response
+		// stays pending; see saveResponse.
 		c.pending = nil
 
 		if kind, err := c.obtainResponse(ctx, call); err != nil {
@@ -50,12 +56,13 @@ func (c *Calls) complete(ctx context.Context, call *Pending) (fault.Kind, error)
 		}
 	}
 
+	// There's still nothing to save if obtainResponse found the response in the ledger.
 	if call.hasResponseToSave() {
 		if err := c.saveResponse(ctx, call); err != nil {
 			return fault.Database, err
 		}
 	}
-	return 0, nil
+	return noFault, nil
 }
 
 // initOnFirstCall allocates the state that a delivery without calls never needs.
@@ -106,7 +113,7 @@ func (c *Calls) useExistingRecord(ctx context.Context, call *Pending, record *Re
 
 	if record.Answer != nil {
 		c.markMade(call, record.Answer)
-		return 0, nil
+		return noFault, nil
 	}
 
 	if call.Find == nil {
@@ -132,7 +139,7 @@ func (c *Calls) execute(ctx context.Context, call *Pending) (fault.Kind, error) 
 	if err != nil {
 		return c.handleFailure(ctx, call, err)
 	}
-	return 0, nil
+	return noFault, nil
 }
 
 // checkStillAllowed returns an error if a backoff or a shutdown began while the call was waiting

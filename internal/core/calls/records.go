@@ -27,8 +27,8 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (*Record, error) {
 		return nil, err
 	}
 
-	// Give the write time to finish after ctx is canceled. A canceled COMMIT can still succeed
-	// later, and then we wouldn't know when to delete its record.
+	// ledgerCtx outlives ctx by a grace period, so that the write can finish. A canceled COMMIT can
+	// still succeed later, and then we wouldn't know when to delete its record.
 	ledgerCtx, cancel := wait.Outlast(ctx, ctx.Done(), limits.LedgerGrace)
 	defer cancel()
 
@@ -58,6 +58,8 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (*Record, error) {
 
 // tryBegin asks for permission once, using ledgerCtx. If the ledger refuses for a reason that this
 // delivery can fix, tryBegin fixes it and tells the caller to retry at once.
+//
+// ctx is the delivery's context, from which deleteUnmade derives a grace period of its own.
 func (c *Calls) tryBegin(ctx, ledgerCtx context.Context, call *Pending) (record *Record, shouldRetry bool, err error) {
 	_, isUnmade := c.unmade[call.ID]
 	record, err = c.sendIntent(ledgerCtx, call)

@@ -13,7 +13,8 @@ import (
 )
 
 // classifyFailure works out whether the event or the database caused a transaction to fail.
-// isWitnessAlive comes from [delivery.startWitness].
+// isWitnessAlive comes from [delivery.startWitness], and is nil if no second connection was
+// monitored.
 func (d *delivery) classifyFailure(tx transaction.Tx, err error, isWitnessAlive func() bool) attemptResult {
 	if errors.Is(err, parked.ErrBehind) {
 		return failed(fault.Message, err)
@@ -53,6 +54,8 @@ func (d *delivery) startWitness(tx transaction.Tx) (isAlive func() bool, stop fu
 // witnessSurvives reports whether the witness is still connected after an outage has had time to
 // reach it. If the wait is canceled, the event gets the benefit of the doubt.
 func (d *delivery) witnessSurvives(isWitnessAlive func() bool) bool {
+	// A server that's shutting down closes its connections one at a time. The first step of a
+	// backoff is simply a sleep with jitter.
 	if !wait.Backoff(d.Ctx, limits.WitnessGrace, 1) {
 		return false
 	}

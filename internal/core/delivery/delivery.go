@@ -4,6 +4,9 @@
 // This file has the steps of a single attempt. [Runner.Deliver] is the entry point, and repeats the
 // attempt for as long as the retry policy allows. The package only puts the steps in order; the
 // packages that it imports do the work and make the decisions.
+//
+// The fault kind that a failed step returns is only a default. Errors with a known meaning, such as
+// a missing event ID, a pause or unpublishable messages, are recognized afterwards.
 package delivery
 
 import (

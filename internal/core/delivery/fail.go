@@ -33,7 +33,9 @@ func (d *delivery) fail(kind fault.Kind, err error) error {
 	}
 	err = fault.Shorten(err)
 
-	// If an outer middleware.Retry calls again, it gets these errors without another attempt.
+	// If an outer middleware.Retry calls again, it gets these errors without another attempt. A
+	// half-done error applies to the whole message, whereas a permanent one applies only to this
+	// event.
 	if errors.Is(err, fault.ErrHalfDone) && !isInsideHandler {
 		d.arrival.RememberHalfDone(err)
 	}

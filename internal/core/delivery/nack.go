@@ -32,6 +32,7 @@ func (d *delivery) nack(err error) {
 		inbound.KeepOnNack(d.arrival.Ctx)
 	}
 
+	// Nack the broker's own message, since d.msg may be a copy. That fails if it's already acked.
 	if !d.arrival.Msg.Nack() {
 		d.logLost(err)
 	}
@@ -43,7 +44,8 @@ func (d *delivery) expectRedelivery(err error) {
 	isPaused := d.arrival.Pause.IsPaused()
 	_, becameStuck := d.Redeliveries.RecordFailure(d.claim.Key, d.arrival.Msg)
 
-	// The time that an event spends paused is no sign that it's stuck.
+	// The time that an event spends paused is no sign that it's stuck, so discard its history,
+	// including this failure.
 	if isPaused {
 		d.Redeliveries.Forget(d.claim.Key)
 		return

@@ -84,7 +84,8 @@ func (r *Runner) Deliver(
 
 	// An outer middleware.Retry may call again after an error that rules out another attempt.
 	if err := arrival.FinalError(d.eventID); err != nil {
-		arrival.PrepareDeadLetter(msg, outer != nil)
+		isInsideHandler := outer != nil
+		arrival.PrepareDeadLetter(msg, isInsideHandler)
 		return nil, err
 	}
 
@@ -149,6 +150,7 @@ func (d *delivery) attemptUntilDone() ([]*message.Message, error) {
 		d.result = event.Result{Info: event.Info{Attempt: attempt}}
 		d.watch.Took = event.Durations{}
 
+		// Count the attempt as running, so that an operator can tell when a pause has taken effect.
 		var result attemptResult
 		d.arrival.Pause.Run(func() {
 			result = d.attemptWithCall()

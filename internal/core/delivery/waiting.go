@@ -12,6 +12,8 @@ func (d *delivery) waitUntilRunnable() (release func(), err error) {
 	if err := d.waitWhilePaused(); err != nil {
 		return nil, err
 	}
+
+	// If an earlier delivery of the event was held, the health check continues to time that wait.
 	d.watch.Resume()
 
 	return d.parker.AwaitPermit(d.Ctx, d.claim)
@@ -31,6 +33,9 @@ func (d *delivery) waitWhilePaused() error {
 	}
 
 	d.watch.StopWaiting()
+
+	// An earlier attempt was reported as retried, so the metrics would count the event as waiting
+	// throughout the pause.
 	if d.result.Attempt > 1 && d.Ctx.Err() == nil {
 		d.report(event.Returned, pause.ErrPaused)
 	}

@@ -82,12 +82,16 @@ func (t *Tracker) backOffOrGiveUp(ctx context.Context, from Source) error {
 	}
 
 	// Without Install, we don't see the publisher's errors and can only count redeliveries.
-	times, _ := t.Redeliveries.RecordFailure(from.Key, from.Arrival.Msg)
-	if times > 0 && times%limits.ManyRedeliveries == 0 {
-		return fmt.Errorf("%w: the event came back %d times; see the publisher's errors", fault.ErrUnpublishable, times)
+	redeliveries, _ := t.Redeliveries.RecordFailure(from.Key, from.Arrival.Msg)
+
+	// Without a dead-letter queue, the count keeps growing. Give up only at each multiple of the
+	// limit, so that the redeliveries in between still try to publish.
+	if redeliveries > 0 && redeliveries%limits.ManyRedeliveries == 0 {
+		return fmt.Errorf("%w: the event came back %d times; see the publisher's errors",
+			fault.ErrUnpublishable, redeliveries)
 	}
 
 	// Cancellation only cuts the delay short. The router can still try to publish the messages.
-	wait.Backoff(ctx, limits.FirstHandlerBackoff, times)
+	wait.Backoff(ctx, limits.FirstHandlerBackoff, redeliveries)
 	return nil
 }

@@ -23,7 +23,8 @@ func (t *Tracker) Flush() error {
 
 		isInGracePeriod := state == deliveriesClosing && time.Since(began) < limits.ShutdownWait
 		if isInGracePeriod {
-			// The time for the last acks only starts once the handlers have returned.
+			// Keep pushing the deadline back, because the time for the last acks only starts once
+			// the handlers have returned.
 			deadline = time.Now().Add(limits.CloseTimeout)
 		} else {
 			isPublishing, err := t.deletePublishedBy(deadline)

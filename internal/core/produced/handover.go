@@ -29,6 +29,8 @@ type handover struct {
 // must be at least one. The router then publishes them and acks. If a shutdown could make the
 // publisher drop them, HandOver nacks the event first.
 func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*message.Message) {
+	// The broker's message is the one that gets acked. It differs from consumed if outer middleware
+	// has passed on a copy.
 	received := from.Arrival.Msg
 	pub := newPublication(received)
 	attachHandover(produced, &handover{Source: from, tracker: t, publication: pub})
@@ -47,7 +49,8 @@ func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*m
 	pub.isDeadLetter = deadLetterCheck(info.Handler, received, consumed)
 
 	// Only Install routes messages through Publish. Without it, the ack is all we have to go by.
-	if from.Arrival.Subscription != nil {
+	usesInstall := from.Arrival.Subscription != nil
+	if usesInstall {
 		pub.onIntercepted = func() {
 			t.logIntercepted(info)
 		}
@@ -108,7 +111,8 @@ func (t *Tracker) logIntercepted(info event.Info) {
 // subscribers may have stopped, without Install's publisher there to return [ErrMaybeDropped].
 // Without Install, a canceled context is the only sign of a shutdown.
 func mayBeDroppedUnseen(arrival *inbound.Arrival) bool {
-	if arrival.Subscription != nil {
+	usesInstall := arrival.Subscription != nil
+	if usesInstall {
 		return false
 	}
 

@@ -16,21 +16,21 @@ import (
 var errIdle = errors.New("their handler has received no event since the start; send it any event, even a duplicate")
 
 // Idle tracks which of a router's subscribers haven't received an event yet. A subscriber's
-// recovery job only starts with its first event, so until then its leftovers can be logged but not
-// published.
+// recovery job only starts with its first event, so until then its leftovers (messages that were
+// stored but never sent) can be logged but not published.
 type Idle struct {
 	// MayPublish is false if none of the router's handlers has a publisher, in which case the store
 	// isn't queried at all.
 	MayPublish atomic.Bool
 
-	// settled is the set of subscriber IDs that don't need to be checked again, because either
+	// skipped is the set of subscriber IDs that don't need to be checked again, because either
 	// their recovery job has started or their leftovers have already been logged.
-	settled sync.Map
+	skipped sync.Map
 }
 
 // Settle stops the checks for a subscriber. Call it when the subscriber receives its first event.
 func (i *Idle) Settle(subscriberID string) {
-	i.settled.Store(subscriberID, true)
+	i.skipped.Store(subscriberID, true)
 }
 
 // WatchIdle periodically looks for idle subscribers that have leftovers, and logs each of them
@@ -48,15 +48,17 @@ func (t *Tracker) WatchIdle(ctx context.Context, idle *Idle, subscriberIDs iter.
 
 // logIdleLeftovers checks every idle subscriber, and returns the first error from the store.
 func (t *Tracker) logIdleLeftovers(ctx context.Context, idle *Idle, subscriberIDs iter.Seq[string]) error {
+	const maxClaims = 1 // One claim is enough to show that there are leftovers.
+
 	var firstErr error
 	for id := range subscriberIDs {
-		_, isSettled := idle.settled.Load(id)
-		if isSettled || !idle.MayPublish.Load() {
+		_, isSkipped := idle.skipped.Load(id)
+		if isSkipped || !idle.MayPublish.Load() {
 			continue
 		}
 
 		// A sharded store can return claims together with an error.
-		claims, err := t.Finder.Unpublished(ctx, id, limits.OrphanedAfter, 1)
+		claims, err := t.Finder.Unpublished(ctx, id, limits.OrphanedAfter, maxClaims)
 		if err != nil && firstErr == nil {
 			firstErr = err
 		}

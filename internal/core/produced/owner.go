@@ -69,18 +69,19 @@ func (r *recovery) compareDestination(stored *message.Message) destinationMatch 
 
 // ownerWithSameID finds the owner of an event that has this handler's subscriber ID.
 func (r *recovery) ownerWithSameID(from origin, destination destinationMatch) leftoverOwner {
-	// Handlers for different topics can share a subscriber ID. If none of them consumes the
-	// event's topic, that topic has been renamed.
 	isSourceConsumed := r.neighbors.HasSubscription(from.topic)
 
 	switch {
 	case from.topic == r.source.topic || destination == destinationSame:
 		return ownerThisHandler
 	case isSourceConsumed:
+		// Handlers for different topics can share a subscriber ID.
 		return ownerOtherHandler
 	case destination == destinationUnknown:
+		// No handler consumes the event's topic, so that topic has been renamed.
 		return ownerThisHandler
 	default:
+		// This handler would publish the messages to the wrong topic.
 		return ownerNone
 	}
 }

@@ -139,6 +139,7 @@ func (r *recovery) publishLeftovers(ctx context.Context) error {
 // findLeftovers lists this subscriber's events that have leftovers, followed by every subscriber's
 // events that are old enough to be orphaned. It can return events together with an error.
 func (r *recovery) findLeftovers(ctx context.Context) ([]event.Claim, error) {
+	// Events that couldn't be published are found again, and must not crowd out the rest.
 	limit := limits.LeftoversBatch + len(r.logged)
 
 	// Another instance may still be publishing the messages of a more recent event.
@@ -155,7 +156,7 @@ func (r *recovery) findLeftovers(ctx context.Context) ([]event.Claim, error) {
 func (r *recovery) publishEvents(ctx context.Context, claims []event.Claim) error {
 	r.skippedOrphans = 0
 
-	var lookupErr, failures error
+	var lookupErr, publishErrs error
 	for _, claim := range claims {
 		from := origin{subscriberID: claim.SubscriberID, topic: claim.Topic}
 		if r.orphans[from] {
@@ -181,14 +182,14 @@ func (r *recovery) publishEvents(ctx context.Context, claims []event.Claim) erro
 		if !r.logged[claim.Key] {
 			r.logged[claim.Key] = true
 			r.orphans[from] = errors.Is(err, errOrphaned)
-			failures = errors.Join(failures, fmt.Errorf("event %q: %w", claim.Key, err))
+			publishErrs = errors.Join(publishErrs, fmt.Errorf("event %q: %w", claim.Key, err))
 		}
 	}
 
 	// Failures are expected during a shutdown, when the router may already have closed a publisher
 	// that several handlers share.
-	if failures != nil && !wait.IsClosed(r.closing) {
-		r.Logger.Error(notRecoveredLogLine, failures, r.logFields())
+	if publishErrs != nil && !wait.IsClosed(r.closing) {
+		r.Logger.Error(notRecoveredLogLine, publishErrs, r.logFields())
 	}
 	return lookupErr
 }
@@ -244,26 +245,4 @@ func (r *recovery) publishTracked(record *event.Record) error {
 
 func (r *recovery) logFields() watermill.LogFields {
 	return watermill.LogFields{"subscriber": r.source.subscriberID}
-}
-
-// passRunner runs the passes of a periodic search for leftovers. It gives each pass a time limit,
-// recovers from panics, and logs only the first of several consecutive failures.
-type passRunner struct {
-	logger     watermill.LoggerAdapter
-	fields     watermill.LogFields
-	lastFailed bool
-}
-
-func (p *passRunner) run(ctx context.Context, pass func(ctx context.Context) error) {
-	passCtx, cancel := context.WithTimeout(ctx, limits.BackgroundTimeout)
-	defer cancel()
-
-	err := fault.Guard(func() error {
-		return pass(passCtx)
-	})
-	if err != nil && !p.lastFailed && ctx.Err() == nil {
-		const line = "idempotency: search for returned messages that are left behind failed; trying again each minute"
-		p.logger.Error(line, err, p.fields)
-	}
-	p.lastFailed = err != nil
 }

@@ -38,8 +38,10 @@ type SelfWaiter interface {
 	SelfWait(ctx context.Context) error
 }
 
-// Measure runs one phase, records its duration, and reports it if it takes too long. tx must be nil
-// unless the phase is [PhaseHandler].
+// Measure runs one phase, records its duration, and reports it if it takes too long.
+//
+// While a handler is slow, tx is asked whether it's what blocks the handler. That only applies to
+// [PhaseHandler], so the other phases pass nil.
 func (w *Watch) Measure(ctx context.Context, phase fault.Reason, tx SelfWaiter, run func()) {
 	// Most phases end before the timer fires, and never start a monitor.
 	monitorCtx, cancelMonitor := context.WithCancel(context.WithoutCancel(ctx))

@@ -32,8 +32,11 @@ func (h hold) longWait(requested time.Duration, attempt int) Wait {
 }
 
 // holdForOutage decides how to wait out a failure that the event didn't cause, and records any
-// deadlock in history.
+// deadlock in history. step must say how to give up, which remains the action if the hold has
+// expired.
 func holdForOutage(step Step, held hold, history *History, failure Failure) Step {
+	// A database error that asks for a delay is treated like an unavailable service, because only
+	// that kind of wait honors the delay.
 	requested := fault.RetryAfter(failure.Err)
 	isDatabaseDelay := step.Fault == fault.Database && requested > 0
 	if step.Fault == fault.Service || isDatabaseDelay {

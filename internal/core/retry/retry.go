@@ -30,6 +30,9 @@ func (p Policy) Next(history *History, failure Failure, situation Situation, now
 	}
 
 	kind := history.streak.blame(failure.Fault, failure.Err, now)
+
+	// If the database only has the benefit of the doubt, treat the failure as the handler's so that
+	// GiveUp can park the event.
 	isSuspect := kind == fault.Database && mayParkOnSuspicion(history, failure, situation)
 	if isSuspect {
 		kind = fault.Handler
@@ -42,9 +45,13 @@ func (p Policy) Next(history *History, failure Failure, situation Situation, now
 	if kind == fault.Service && step.Action == Park {
 		return step
 	}
+
+	// The calling handler has a transaction open, so it has to roll back before anyone waits.
 	if kind == fault.Service && situation.IsNested {
 		return Step{Action: PassUp, Fault: kind}
 	}
+
+	// A suspect is parked without further attempts, but isn't reported as the proven cause.
 	if isSuspect && step.Action == Park {
 		return Step{Action: Park, Fault: fault.Unclear}
 	}
@@ -114,6 +121,9 @@ func mayParkOnSuspicion(history *History, failure Failure, situation Situation) 
 	if !situation.CanPark || situation.HasUnsavedResult {
 		return false
 	}
+
+	// failure.Fault is the attempt's own finding, before the streak turns an unclear error into a
+	// database error. A clear database error is suspicious only if the connection keeps breaking.
 	return failure.Fault != fault.Database || history.NeedsWitness()
 }
 

@@ -105,7 +105,9 @@ func handle(handlerCtx *handlerctx.Context, work Work) (handlerOutput, error) {
 		return handlerOutput{}, fmt.Errorf("%w: %w", fault.ErrRolledBack, err)
 	}
 
-	handlerCtx.NoteOutgoing("", message.PublishTopicFromCtx(handlerCtx), produced)
+	// Check whether a returned message repeats the event ID of another outgoing message.
+	const anyOutbox = ""
+	handlerCtx.NoteOutgoing(anyOutbox, message.PublishTopicFromCtx(handlerCtx), produced)
 	handlerCtx.LogMistakes()
 
 	return handlerOutput{produced: produced, stored: stored}, nil
