@@ -50,7 +50,7 @@ func Build[S any](t *Tables, own Placeholders, statements func(fill Filler) S) (
 }
 
 // Fill replaces a statement's placeholders. It returns an error if a placeholder is unknown or a
-// required one is missing.
+// required one is missing. The errors call placeholders "marks".
 func (p Placeholders) Fill(statement string, required ...string) (string, error) {
 	filled := p.Expand(statement)
 
@@ -92,8 +92,9 @@ func hasPlaceholder(statement, name string) bool {
 	return false
 }
 
-// In returns a function that replaces {schema} in a statement. Where the placeholder opens a string
-// literal, as in to_regclass('{schema}idempotency_claim'), the schema's single quotes are escaped.
+// In returns a function that makes a statement use the tables in schema, by replacing {schema}.
+// Where the placeholder opens a string literal, as in to_regclass('{schema}idempotency_claim'), the
+// schema's single quotes are escaped.
 func In(schema string) func(text string) string {
 	escaped := strings.ReplaceAll(schema, "'", "''")
 

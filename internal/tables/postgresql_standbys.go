@@ -17,11 +17,16 @@ const (
 	maxStandbyWaits = 5
 )
 
+// RestoreSynchronousCommit is a PostgreSQL expression that makes the current transaction's commit
+// wait for the disk and any synchronous standbys, even if the session has turned that off.
+const RestoreSynchronousCommit = `case when current_setting('synchronous_commit') in ('off', 'local') ` +
+	`then set_config('synchronous_commit', 'on', true) end`
+
 // awaitStandbysQuery writes an empty message to the WAL, which requires no privileges. Its commit
 // waits for the standbys to receive everything written before it. It returns no row if the server
 // has no synchronous standbys.
 const awaitStandbysQuery = `select pg_logical_emit_message(true, 'idempotency', ''),
-				case when current_setting('synchronous_commit') in ('off', 'local') then set_config('synchronous_commit', 'on', true) end
+				` + RestoreSynchronousCommit + `
 			where current_setting('synchronous_standby_names') <> ''`
 
 // AwaitStandbys waits until PostgreSQL's synchronous standbys have everything that is visible on a

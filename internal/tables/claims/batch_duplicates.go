@@ -47,8 +47,8 @@ func (t *Table) readDuplicates(ctx context.Context, batch []idempotency.Claim) (
 	return found.records, nil
 }
 
-// queryDuplicates reads the existing records for a batch, whose claims all have the same
-// subscriber ID.
+// queryDuplicates runs [Statements.records] to read the existing records for a batch, whose claims
+// all have the same subscriber ID.
 func (t *Table) queryDuplicates(
 	ctx context.Context,
 	conn tables.Conn,

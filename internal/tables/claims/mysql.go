@@ -15,6 +15,11 @@ import (
 // mySQLTimeLayout is the text format of a DATETIME(6).
 const mySQLTimeLayout = "2006-01-02 15:04:05.000000"
 
+// mySQLWaitTimeout is the wait_timeout, in seconds, that [Statements.PrepareSession] sets. By
+// default, the server takes eight hours to end the transaction of a host that has disappeared. Half
+// an hour matches the time after which RabbitMQ takes back an unacked message.
+const mySQLWaitTimeout = "1800"
+
 // mySQL is the [dialect] for MySQL and MariaDB. It recognizes a claim's transaction by a savepoint,
 // which is created with the claim and disappears when the transaction ends.
 type mySQL struct {
@@ -23,8 +28,7 @@ type mySQL struct {
 
 func (mySQL) placeholders() tables.Placeholders {
 	return tables.Placeholders{
-		// PrepareSession lowers wait_timeout to this value.
-		"sessionNeedsSetup": "@@wait_timeout > 1800",
+		"sessionNeedsSetup": "@@wait_timeout > " + mySQLWaitTimeout,
 
 		// The options override completion_type, with which a handler can make a plain ROLLBACK
 		// begin another transaction.
@@ -32,33 +36,54 @@ func (mySQL) placeholders() tables.Placeholders {
 	}
 }
 
+const (
+	// mySQLEpoch is 1970-01-01, in the numeric form of a date.
+	mySQLEpoch = `19700101`
+
+	// mySQLUnixMicros is the current Unix time in microseconds. A handler may have set the
+	// session's clock, so the second term corrects it with SYSDATE, which ignores that clock.
+	mySQLUnixMicros = `(timestampdiff(microsecond, ` + mySQLEpoch + `, utc_timestamp(6)) + ` +
+		`timestampdiff(microsecond, now(6), sysdate(6)))`
+
+	// mySQLClaimedAt evaluates to the current time, and sets the ID that [decodeInsertID] unpacks
+	// as a side effect. LAST_INSERT_ID returns its argument, so halving the result gives the time
+	// back.
+	mySQLClaimedAt = `cast(` + mySQLEpoch + ` as datetime(6)) + interval last_insert_id(
+				2 * ` + mySQLUnixMicros + ` + ({sessionNeedsSetup})
+			) div 2 microsecond`
+
+	// mySQLKeyList has a row for each key in the [tables.KeyList] $1. The row of NULLs only names
+	// the columns, and matches nothing.
+	mySQLKeyList = `(select null as subscriber, null as event union all $1)`
+
+	// mySQLAllRows overrides any sql_select_limit that a handler has set.
+	mySQLAllRows = `limit 1000000`
+)
+
 // statements implements [dialect]. Times are stored in UTC and returned as strings, using CONCAT,
-// because the way that drivers parse times depends on their options.
+// because the way that drivers parse times depends on their options. The final 0 in Record and
+// records says that there are no synchronous standbys to wait for.
 func (mySQL) statements(fill tables.Filler) Statements {
 	return Statements{
-		// The insert returns its results through LAST_INSERT_ID; see decodeInsertID. A handler may
-		// have left the session read-only or set its clock, so the statement specifies READ WRITE
-		// and corrects the time with SYSDATE, which ignores the session's clock.
+		// READ WRITE is needed because a handler may have left the session read-only.
 		Claim: fill(`start transaction read write;
 			savepoint idempotency_claim;
-			insert into {schema}idempotency_claim ({shardColumn}subscriber_id, event_id, topic, fingerprint, claimed_at)
-			values ({shardValue}$1, $2, $3, $4, cast(19700101 as datetime(6)) + interval last_insert_id(
-				2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + ({sessionNeedsSetup})
-			) div 2 microsecond)`, "shardColumn", "shardValue", "sessionNeedsSetup"),
+			insert into {schema}idempotency_claim `+
+			`({shardColumn}subscriber_id, event_id, topic, fingerprint, claimed_at)
+			values ({shardValue}$1, $2, $3, $4, `+mySQLClaimedAt+`)`,
+			"shardColumn", "shardValue", "sessionNeedsSetup"),
 
-		// By default, the server takes eight hours to end the transaction of a host that has
-		// disappeared. Half an hour matches the time after which RabbitMQ takes back an unacked
-		// message.
-		PrepareSession: "set session wait_timeout = 1800",
+		PrepareSession: "set session wait_timeout = " + mySQLWaitTimeout,
 
 		// The primary key already has the messages in order, and an ORDER BY would make the server
-		// copy them to a temporary table. The LIMIT overrides any sql_select_limit that a handler
-		// has set.
+		// copy them to a temporary table.
 		Record: fill(`{rollback};
 			select concat(c.claimed_at), c.topic, c.fingerprint, p.uuid, p.metadata, p.payload, 0
 			from {schema}idempotency_claim c
-			left join {schema}idempotency_produced_message p force index (primary) on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
-			{ifSharded and p.shard_key = c.shard_key }where {onShard c.}c.subscriber_id = $1 and c.event_id = $2 limit 1000000`,
+			left join {schema}idempotency_produced_message p force index (primary) `+
+			`on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
+			{ifSharded and p.shard_key = c.shard_key }`+
+			`where {onShard c.}c.subscriber_id = $1 and c.event_id = $2 `+mySQLAllRows,
 			"rollback", "ifSharded", "onShard"),
 		RecordEndsTx: true,
 
@@ -69,12 +94,14 @@ func (mySQL) statements(fill tables.Filler) Statements {
 				select 1 from {schema}idempotency_produced_message p force index (primary)
 				where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id limit 1
 			) is not null, 0
-			from (select null as subscriber, null as event union all $1) list
-			straight_join {schema}idempotency_claim c force index (primary) where c.subscriber_id = subscriber and c.event_id = event limit 1000000`),
+			from ` + mySQLKeyList + ` list
+			straight_join {schema}idempotency_claim c force index (primary) ` +
+			`where c.subscriber_id = subscriber and c.event_id = event ` + mySQLAllRows),
 
 		// This is an upsert because the store inserts the messages again if it turns out that the
 		// handler ended the transaction.
-		Produce: fill(`insert into {schema}idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
+		Produce: fill(`insert into {schema}idempotency_produced_message ` +
+			`(subscriber_id, event_id, position, uuid, metadata, payload)
 			select $1, $2, $3, p.uuid, p.metadata, p.payload
 			from (select $4 as uuid, $5 as metadata, $6 as payload) p, {schema}idempotency_claim
 			where subscriber_id = $1 and event_id = $2 and claimed_at = cast($7 as datetime(6))
@@ -89,8 +116,9 @@ func (mySQL) statements(fill tables.Filler) Statements {
 		// On Vitess, each shard commits separately, so one that is down doesn't stop the others
 		// from deleting their messages.
 		deleteProduced: fill(`delete {ifSharded /*vt+ MULTI_SHARD_AUTOCOMMIT */ }{schema}idempotency_produced_message
-			from (select null as subscriber, null as event union all $1) published
-			straight_join {schema}idempotency_produced_message force index (primary) where subscriber_id = subscriber and event_id = event`,
+			from `+mySQLKeyList+` published
+			straight_join {schema}idempotency_produced_message force index (primary) `+
+			`where subscriber_id = subscriber and event_id = event`,
 			"ifSharded"),
 	}
 }

@@ -22,6 +22,26 @@ func (postgreSQL) placeholders() tables.Placeholders {
 	return nil
 }
 
+const (
+	// pgHasStandbys is true if the server has synchronous standbys.
+	pgHasStandbys = `current_setting('synchronous_standby_names') <> ''`
+
+	// pgKeyList has a row for each key k in the [tables.KeyList] $1. The planner assumes that a
+	// JSON array has 100 elements, and would scan thousands of rows for that many keys. The LIMIT
+	// removes no rows, but lowers that estimate.
+	pgKeyList = `(select k from json_array_elements($1::text::json) k limit json_array_length($1::text::json)) list`
+
+	// pgMatchesKey matches the rows for a key in pgKeyList.
+	pgMatchesKey = `subscriber_id = k ->> 0 and event_id = k ->> 1`
+
+	// pgHasMessages is true if claim c has stored messages.
+	pgHasMessages = `exists (select from {schema}idempotency_produced_message ` +
+		`where subscriber_id = c.subscriber_id and event_id = c.event_id offset 0)`
+
+	// pgMessageList zips the arrays from [Table.ProducedArgs] into rows, which n numbers from 1.
+	pgMessageList = `unnest($4::text[], $5::bytea[], $6::bytea[]) with ordinality p (uuid, metadata, payload, n)`
+)
+
 // statements implements [dialect].
 //
 // Unless the driver asks for binary results, the format of times and bytes depends on session
@@ -29,14 +49,16 @@ func (postgreSQL) placeholders() tables.Placeholders {
 // OFFSET 0 keeps the planner from turning a subquery into a join, which could scan a whole table.
 func (postgreSQL) statements(fill tables.Filler) Statements {
 	record := fill(`select to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'),
-			p.uuid, encode(p.metadata, 'base64'), encode(p.payload, 'base64'), current_setting('synchronous_standby_names') <> ''
+			p.uuid, encode(p.metadata, 'base64'), encode(p.payload, 'base64'), ` + pgHasStandbys + `
 		from {schema}idempotency_claim c
-		left join {schema}idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
+		left join {schema}idempotency_produced_message p ` +
+		`on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 		where c.subscriber_id = $1 and c.event_id = $2`)
 
 	return Statements{
 		// The last column is true until PrepareSession has run, and again after a RESET ALL.
-		Claim: fill(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
+		Claim: fill(`insert into {schema}idempotency_claim ` +
+			`(subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
 			on conflict (subscriber_id, event_id) do nothing
 			returning to_json(claimed_at)::text, coalesce(current_setting('idempotency.encoding', true), '') = ''`),
 
@@ -50,49 +72,59 @@ func (postgreSQL) statements(fill tables.Filler) Statements {
 			on conflict (subscriber_id, event_id) do nothing`),
 
 		records: fill(`select c.event_id, to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'),
-				exists (select from {schema}idempotency_produced_message where subscriber_id = c.subscriber_id and event_id = c.event_id offset 0),
-				current_setting('synchronous_standby_names') <> ''
-			from (select k from json_array_elements($1::text::json) k limit json_array_length($1::text::json)) list, lateral (
-				select * from {schema}idempotency_claim where subscriber_id = k ->> 0 and event_id = k ->> 1 offset 0
+				` + pgHasMessages + `,
+				` + pgHasStandbys + `
+			from ` + pgKeyList + `, lateral (
+				select * from {schema}idempotency_claim where ` + pgMatchesKey + ` offset 0
 			) c`),
 
 		Record: record + " order by p.position",
 		peek:   record + " and current_setting('transaction_read_only') = 'off' order by p.position",
 
-		Produce: fill(`insert into {schema}idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
+		Produce: fill(`insert into {schema}idempotency_produced_message ` +
+			`(subscriber_id, event_id, position, uuid, metadata, payload)
 			select $1, $2, cast($3 as integer) + p.n, p.uuid, p.metadata, p.payload
-			from unnest($4::text[], $5::bytea[], $6::bytea[]) with ordinality p (uuid, metadata, payload, n), {schema}idempotency_claim
+			from ` + pgMessageList + `, {schema}idempotency_claim
 			where subscriber_id = $1 and event_id = $2 and claimed_at = $7`),
 		produceSize: 100,
 
-		// The planner assumes that a JSON array has 100 elements, and would scan thousands of rows
-		// for that many keys. The LIMIT tells it the real number.
 		deleteProduced: fill(`delete from {schema}idempotency_produced_message p
-			using (select k from json_array_elements($1::text::json) k limit json_array_length($1::text::json)) list, lateral (
-				select position from {schema}idempotency_produced_message where subscriber_id = k ->> 0 and event_id = k ->> 1 offset 0
+			using ` + pgKeyList + `, lateral (
+				select position from {schema}idempotency_produced_message where ` + pgMatchesKey + ` offset 0
 			) m where p.subscriber_id = k ->> 0 and p.event_id = k ->> 1 and p.position = m.position`),
 
-		// The blocked session is most likely the handler's second connection if it comes from the
-		// same host, began waiting after the transaction's last statement, and isn't inserting a
-		// claim of its own.
-		selfWait: fill(`select waiting.query, own.query
-			from pg_stat_activity own
-			join pg_stat_activity waiting on waiting.datid = own.datid and waiting.client_addr is not distinct from own.client_addr
-				and waiting.wait_event_type = 'Lock' and waiting.query_start > own.state_change
-			where own.xact_start = $1 and own.state = 'idle in transaction' and own.pid = any(pg_blocking_pids(waiting.pid))
-				and not exists (select from pg_locks l
-					where l.pid = waiting.pid and l.relation = to_regclass('{schema}idempotency_claim') and l.mode = 'RowExclusiveLock')
-			limit 1`),
-
-		// Statements about claims or parked events don't count as waiting, since it's normal for a
-		// duplicate to wait for a claim.
-		rowWaits: fill(`select count(*), count(*) filter (where waits), coalesce(mode() within group (order by query) filter (where waits), '') from (
-				select query, wait_event in ('tuple', 'transactionid') and query !~ 'idempotency_(claim|parked)' as waits
-				from pg_stat_activity where datname = current_database() and pid = any(array(
-					select pid from pg_locks where relation = to_regclass('{schema}idempotency_claim') and mode = 'RowExclusiveLock'))
-			) event`),
+		selfWait: fill(pgSelfWait),
+		rowWaits: fill(pgRowWaits),
 	}
 }
+
+// pgSelfWait is [Statements.selfWait].
+// The blocked session is most likely the handler's second connection if it comes from the
+// same host, began waiting after the transaction's last statement, and isn't inserting a
+// claim of its own, which would show as a RowExclusiveLock on the claim table.
+const pgSelfWait = `select waiting.query, own.query
+			from pg_stat_activity own
+			join pg_stat_activity waiting on waiting.datid = own.datid ` +
+	`and waiting.client_addr is not distinct from own.client_addr
+				and waiting.wait_event_type = 'Lock' and waiting.query_start > own.state_change
+			where own.xact_start = $1 and own.state = 'idle in transaction' ` +
+	`and own.pid = any(pg_blocking_pids(waiting.pid))
+				and not exists (select from pg_locks l
+					where l.pid = waiting.pid and l.relation = to_regclass('{schema}idempotency_claim') ` +
+	`and l.mode = 'RowExclusiveLock')
+			limit 1`
+
+// pgRowWaits is [Statements.rowWaits]. It recognizes event transactions by the RowExclusiveLock
+// that their insert takes on the claim table. Statements about claims or parked events don't count
+// as waiting, since it's normal for a duplicate to wait for a claim.
+const pgRowWaits = `select count(*), count(*) filter (where waits), ` +
+	`coalesce(mode() within group (order by query) filter (where waits), '') from (
+				select query, wait_event in ('tuple', 'transactionid') ` +
+	`and query !~ 'idempotency_(claim|parked)' as waits
+				from pg_stat_activity where datname = current_database() and pid = any(array(
+					select pid from pg_locks ` +
+	`where relation = to_regclass('{schema}idempotency_claim') and mode = 'RowExclusiveLock'))
+			) event`
 
 func (postgreSQL) readLevels(
 	ctx context.Context, db *sql.DB, named map[string]sql.IsolationLevel,
@@ -162,8 +194,13 @@ func OthersArgs(others []idempotency.Claim) []any {
 // off or local, a crash or failover could lose a commit after its message was acked. With a
 // different client_encoding, the server would misread later event IDs.
 const Check = `select 1 / (now() = $1)::int,
-		case when current_setting('synchronous_commit') in ('off', 'local') then set_config('synchronous_commit', 'on', true) end,
-		case when current_setting('client_encoding') <> nullif(current_setting('idempotency.encoding', true), '') then set_config('client_encoding', current_setting('idempotency.encoding'), false) end`
+		` + tables.RestoreSynchronousCommit + `,
+		` + restoreClientEncoding
+
+// restoreClientEncoding goes back to the encoding that [Statements.PrepareSession] saved.
+const restoreClientEncoding = `case when current_setting('client_encoding') <> ` +
+	`nullif(current_setting('idempotency.encoding', true), '') ` +
+	`then set_config('client_encoding', current_setting('idempotency.encoding'), false) end`
 
 // CheckError translates the deliberate division by zero in [Check] to [handlertx.ErrEnded], and
 // returns other errors unchanged.

@@ -57,8 +57,8 @@ func (q *Queries) inBatches(
 	}
 }
 
-// nextBatchEnd returns the time of the last claim in the batch that starts after from, if any
-// claims are left.
+// nextBatchEnd finds the oldest [batchSize] claims made after from, and returns the time of the
+// last one, if any claims are left.
 func (q *Queries) nextBatchEnd(
 	ctx context.Context,
 	conn tables.Conn,

@@ -2,58 +2,92 @@ package queries
 
 import "github.com/watermill-idempotency/idempotency/internal/tables"
 
-// mySQLStatements returns the SQL for MySQL and MariaDB.
+const (
+	// mySQLSubscribers lists the subscribers with the times of their oldest and newest claims.
+	// GROUP BY skips through the index from one subscriber to the next. With ORDER BY in a
+	// subquery, MySQL would sort all the claims instead.
+	mySQLSubscribers = `with subscriber (id, oldest, newest) as (
+				select subscriber_id, min(claimed_at), max(claimed_at) ` +
+		`from {schema}idempotency_claim force index (idempotency_claim_age) group by subscriber_id
+			)`
+
+	// mySQLSubscriberClaims selects the claims of subscriber s.
+	mySQLSubscriberClaims = `from {schema}idempotency_claim c where c.subscriber_id = s.id`
+
+	// mySQLMessageClaim selects the claim of stored message p.
+	mySQLMessageClaim = `from {schema}idempotency_claim c ` +
+		`where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
+
+	// mySQLUnpublishedTotals has each subscriber's number of events with stored messages, and the
+	// time of the oldest.
+	mySQLUnpublishedTotals = `unpublished as (
+				select p.subscriber_id, count(distinct p.event_id) as events,
+					min((select c.claimed_at ` + mySQLMessageClaim + `)) as oldest
+				from {schema}idempotency_produced_message p group by p.subscriber_id
+			)`
+
+	// mySQLClaimCount is the number of claims of subscriber s, capped at [maxCountedClaims]. It
+	// counts them only after finding that there are fewer than that.
+	mySQLClaimCount = `if((select 1 ` + mySQLSubscriberClaims + ` limit 1 offset {maxCountedOffset}) is null,
+					(select count(*) ` + mySQLSubscriberClaims + `), {maxCounted})`
+
+	// mySQLMessages selects the stored messages of subscriber $1.
+	mySQLMessages = `from {schema}idempotency_produced_message p force index (primary) ` +
+		`where p.subscriber_id = $1`
+
+	// mySQLAllRows is for statements that need a LIMIT clause but aren't meant to reach it.
+	mySQLAllRows = `limit 1000000`
+)
+
+// mySQLStatements returns the SQL for MySQL and MariaDB. Times are returned as strings, using
+// CONCAT, because the way that drivers parse times depends on their options.
 func mySQLStatements(fill tables.Filler) Statements {
+	// inPart and inBatch select the claims that subscriber $1 made between $2 and $3.
 	const inPart = `from {schema}idempotency_claim force index (idempotency_claim_age)
 		where subscriber_id = $1 and claimed_at >= cast($2 as datetime(3)) and claimed_at < cast($3 as datetime(3))`
 	const inBatch = `from {schema}idempotency_claim c force index (idempotency_claim_age)
-				where subscriber_id = $1 and claimed_at > cast($2 as datetime(6)) and claimed_at <= cast($3 as datetime(6))`
+				where subscriber_id = $1 and claimed_at > cast($2 as datetime(6)) ` +
+		`and claimed_at <= cast($3 as datetime(6))`
 
 	return Statements{
 		forgetProduced: fill(`delete {schema}idempotency_produced_message
-			from {schema}idempotency_produced_message force index (primary) where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
+			from {schema}idempotency_produced_message force index (primary) `+
+			`where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
 
 		forgetClaim: fill(`delete from {schema}idempotency_claim `+
 			`where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
 
 		unpublished: fill(`select subscriber_id, event_id, topic, concat(claimed_at), messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
-					(select c.topic from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as topic,
-					(select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as claimed_at
-				from {schema}idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
+					(select c.topic ` + mySQLMessageClaim + `) as topic,
+					(select c.claimed_at ` + mySQLMessageClaim + `) as claimed_at
+				from {schema}idempotency_produced_message p ` +
+			`where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
 			) event where claimed_at <= utc_timestamp(6) - interval $2 second order by claimed_at limit $3`),
 
-		// GROUP BY skips through the index from one subscriber to the next. With ORDER BY in a
-		// subquery, MySQL would sort all the claims instead.
-		stats: fill(`with subscriber (id, oldest, newest) as (
-				select subscriber_id, min(claimed_at), max(claimed_at) from {schema}idempotency_claim force index (idempotency_claim_age) group by subscriber_id
-			), unpublished as (
-				select p.subscriber_id, count(distinct p.event_id) as events,
-					min((select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id)) as oldest
-				from {schema}idempotency_produced_message p group by p.subscriber_id
-			)
+		stats: fill(mySQLSubscribers + `, ` + mySQLUnpublishedTotals + `
 			select s.id,
-				if((select 1 from {schema}idempotency_claim c where c.subscriber_id = s.id limit 1 offset {maxCountedOffset}) is null,
-					(select count(*) from {schema}idempotency_claim c where c.subscriber_id = s.id), {maxCounted}),
+				` + mySQLClaimCount + `,
 				concat(s.oldest), concat(s.newest), coalesce(u.events, 0), concat(u.oldest)
 			from subscriber s left join unpublished u on u.subscriber_id = s.id order by s.id`),
 		statsLimit: maxCountedClaims,
 
 		oldest: fill(`select concat(max(claimed_at)) from (
 				select claimed_at from {schema}idempotency_claim
-				where subscriber_id = $1 and claimed_at < utc_timestamp(6) - interval $2 second and claimed_at > cast($3 as datetime(6))
-				order by claimed_at limit 1000
+				where subscriber_id = $1 and claimed_at < utc_timestamp(6) - interval $2 second ` +
+			`and claimed_at > cast($3 as datetime(6))
+				order by claimed_at limit {batchSize}
 			) batch`),
 
 		purge:       fill(mySQLDeleteBatch(inBatch)),
 		forgetBatch: fill(mySQLDeleteBatch(inBatch + ` and topic not like $4`)),
 
 		countBatch: fill(`select count(*), count((
-				select 1 from {schema}idempotency_produced_message p force index (primary) where p.subscriber_id = $1 and p.event_id = c.event_id limit 1
+				select 1 ` + mySQLMessages + ` and p.event_id = c.event_id limit 1
 			)) ` + inBatch + ` and topic not like $4`),
 
 		subscribersOf: fill(`with subscriber (id) as (select distinct subscriber_id from {schema}idempotency_claim)
-			select s.id from subscriber s where exists (select 1 from {schema}idempotency_claim c where c.subscriber_id = s.id and c.event_id = $1)`),
+			select s.id from subscriber s where exists (select 1 ` + mySQLSubscriberClaims + ` and c.event_id = $1)`),
 
 		// This samples the single part from $2 to $3. mySQLPartsQuery repeats it for each part.
 		parts: fill(`select $2 as first,
@@ -61,7 +95,8 @@ func mySQLStatements(fill tables.Filler) Statements {
 			(select claimed_at ` + inPart + ` order by claimed_at limit 1 offset {halfSampleOffset}) as early,
 			(select claimed_at ` + inPart + ` order by claimed_at desc limit 1 offset {halfSampleOffset}) as late`),
 
-		lastProcessed: fill(`select concat(claimed_at) from {schema}idempotency_claim force index (idempotency_claim_age)
+		lastProcessed: fill(`select concat(claimed_at) ` +
+			`from {schema}idempotency_claim force index (idempotency_claim_age)
 			where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
 	}
 }
@@ -76,10 +111,10 @@ func mySQLStatements(fill tables.Filler) Statements {
 func mySQLDeleteBatch(batch string) string {
 	return `delete {schema}idempotency_claim from (
 				select event_id as event ` + batch + `
-				limit 1000000 for update skip locked
+				` + mySQLAllRows + ` for update skip locked
 			) batch straight_join {schema}idempotency_claim force index (primary)
 			where subscriber_id = $1 and event_id = event and (
-				select 1 from {schema}idempotency_produced_message p force index (primary) where p.subscriber_id = $1 and p.event_id = event limit 1
+				select 1 ` + mySQLMessages + ` and p.event_id = event limit 1
 			) is null`
 }
 
@@ -90,6 +125,6 @@ func vitessStatements(fill tables.Filler) Statements {
 	// A tablet adds a LIMIT to any DELETE from one table that lacks it, even in the multi-table
 	// syntax used for MySQL, where LIMIT is a syntax error.
 	s.forgetProduced = fill(`delete from {schema}idempotency_produced_message `+
-		`where {onShard}subscriber_id = $1 and event_id = $2 limit 1000000`, "onShard")
+		`where {onShard}subscriber_id = $1 and event_id = $2 `+mySQLAllRows, "onShard")
 	return s
 }

@@ -2,13 +2,75 @@ package queries
 
 import "github.com/watermill-idempotency/idempotency/internal/tables"
 
+const (
+	// pgSubscribers lists the subscriber IDs, followed by a NULL. It skips through the index from
+	// one subscriber to the next, instead of reading every claim.
+	pgSubscribers = `with recursive subscriber (id) as (
+				select min(subscriber_id) from {schema}idempotency_claim
+				union all
+				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) ` +
+		`from subscriber s where s.id is not null
+			)`
+
+	// pgSubscriberClaims selects the claims of subscriber s.
+	pgSubscriberClaims = `from {schema}idempotency_claim c where c.subscriber_id = s.id`
+
+	// pgMessageClaim selects the claim of stored message p. It's used in subqueries because,
+	// depending on the statistics, a join could scan the whole table.
+	pgMessageClaim = `from {schema}idempotency_claim c ` +
+		`where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
+
+	// pgUnpublishedTotals has each subscriber's number of events with stored messages, and the time
+	// of the oldest.
+	pgUnpublishedTotals = `unpublished as (
+				select p.subscriber_id, count(distinct p.event_id) as events,
+					min((select c.claimed_at ` + pgMessageClaim + `)) as oldest
+				from {schema}idempotency_produced_message p group by p.subscriber_id
+			)`
+
+	// pgEstimatedClaims estimates the number of claims of subscriber s from the planner's
+	// statistics. It multiplies the table's row count (pg_class) by the subscriber's share of the
+	// rows (pg_stats), and returns no row unless the subscriber is among the most common ones.
+	//
+	// pg_namespace is joined because pg_stats identifies tables by name. most_common_vals has the
+	// type anyarray, which has to be cast through text before it can be unnested.
+	pgEstimatedClaims = `select (t.reltuples * v.frequency)::bigint
+					from pg_class t
+					join pg_namespace n on n.oid = t.relnamespace
+					join pg_stats a ` +
+		`on a.schemaname = n.nspname and a.tablename = t.relname and a.attname = 'subscriber_id',
+					unnest(a.most_common_vals::text::text[], a.most_common_freqs) v (id, frequency)
+					where t.oid = to_regclass('{schema}idempotency_claim') and v.id = s.id`
+
+	// pgEstimateThreshold is the number of claims at which pgClaimCount stops counting, since
+	// counting millions takes seconds.
+	pgEstimateThreshold = `1000`
+
+	// pgClaimCount is the number of claims of subscriber s: exact below pgEstimateThreshold, and
+	// estimated from there up.
+	pgClaimCount = `(select case when count(*) < ` + pgEstimateThreshold + ` then count(*) else greatest(count(*), (
+					` + pgEstimatedClaims + `
+				)) end from (select ` + pgSubscriberClaims +
+		` order by c.claimed_at limit ` + pgEstimateThreshold + `) few)`
+
+	// pgPartList has a row for each part of a period. $2 is the result of [partsAsJSON].
+	pgPartList = `(select (bounds ->> 0)::timestamptz as first, (bounds ->> 1)::timestamptz as last ` +
+		`from json_array_elements($2::text::json) bounds) part`
+
+	// pgPartClaims selects the claims of subscriber $1 in one row of pgPartList.
+	pgPartClaims = `from {schema}idempotency_claim c ` +
+		`where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last`
+)
+
 // postgreSQLStatements returns the SQL for PostgreSQL. OFFSET 0 keeps the planner from turning a
-// subquery into a join, which could scan a whole table.
+// subquery into a join, which could scan a whole table. Times go through to_json so that their
+// format doesn't depend on the session's settings.
 func postgreSQLStatements(fill tables.Filler) Statements {
 	const (
 		inBatch     = `from {schema}idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3`
 		hasMessages = `exists (select 1 from {schema}idempotency_produced_message p
-				where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id offset 0)`
+				where p.subscriber_id = idempotency_claim.subscriber_id ` +
+			`and p.event_id = idempotency_claim.event_id offset 0)`
 	)
 
 	return Statements{
@@ -17,44 +79,26 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 
 		forgetClaim: fill(`delete from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2`),
 
-		// The subqueries look up each claim by its key. Depending on the statistics, a join could
-		// scan the whole table.
 		unpublished: fill(`select subscriber_id, event_id, topic, to_json(claimed_at), messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
-					(select c.topic from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as topic,
-					(select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as claimed_at
-				from {schema}idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
+					(select c.topic ` + pgMessageClaim + `) as topic,
+					(select c.claimed_at ` + pgMessageClaim + `) as claimed_at
+				from {schema}idempotency_produced_message p ` +
+			`where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
 			) event where claimed_at <= now() - make_interval(secs => $2) order by claimed_at limit $3`),
 
-		// The recursive CTE skips through the index from one subscriber to the next. Counting
-		// millions of claims takes seconds, so from 1,000 claims up, the query uses the planner's
-		// statistics instead.
-		stats: fill(`with recursive subscriber (id) as (
-				select min(subscriber_id) from {schema}idempotency_claim
-				union all
-				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
-			), unpublished as (
-				select p.subscriber_id, count(distinct p.event_id) as events,
-					min((select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id)) as oldest
-				from {schema}idempotency_produced_message p group by p.subscriber_id
-			)
+		stats: fill(pgSubscribers + `, ` + pgUnpublishedTotals + `
 			select s.id,
-				(select case when count(*) < 1000 then count(*) else greatest(count(*), (
-					select (t.reltuples * v.frequency)::bigint
-					from pg_class t
-					join pg_namespace n on n.oid = t.relnamespace
-					join pg_stats a on a.schemaname = n.nspname and a.tablename = t.relname and a.attname = 'subscriber_id',
-					unnest(a.most_common_vals::text::text[], a.most_common_freqs) v (id, frequency)
-					where t.oid = to_regclass('{schema}idempotency_claim') and v.id = s.id
-				)) end from (select from {schema}idempotency_claim c where c.subscriber_id = s.id order by c.claimed_at limit 1000) few),
-				(select to_json(min(c.claimed_at)) from {schema}idempotency_claim c where c.subscriber_id = s.id),
-				(select to_json(max(c.claimed_at)) from {schema}idempotency_claim c where c.subscriber_id = s.id),
+				` + pgClaimCount + `,
+				(select to_json(min(c.claimed_at)) ` + pgSubscriberClaims + `),
+				(select to_json(max(c.claimed_at)) ` + pgSubscriberClaims + `),
 				coalesce(u.events, 0), to_json(u.oldest)
 			from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id`),
 
 		oldest: fill(`select to_json(max(claimed_at)) from (
 				select claimed_at from {schema}idempotency_claim
-				where subscriber_id = $1 and claimed_at < now() - make_interval(secs => $2) and claimed_at > $3 order by claimed_at limit 1000
+				where subscriber_id = $1 and claimed_at < now() - make_interval(secs => $2) and claimed_at > $3 ` +
+			`order by claimed_at limit {batchSize}
 			) batch`),
 
 		purge:       fill(`delete ` + inBatch + ` and not ` + hasMessages),
@@ -63,26 +107,23 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 		countBatch: fill(`select count(*), count(case when ` + hasMessages + ` then 1 end) ` +
 			inBatch + ` and topic not like $4`),
 
-		subscribersOf: fill(`with recursive subscriber (id) as (
-				select min(subscriber_id) from {schema}idempotency_claim
-				union all
-				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
-			)
-			select s.id from subscriber s where exists (select 1 from {schema}idempotency_claim c where c.subscriber_id = s.id and c.event_id = $1 offset 0)`),
+		subscribersOf: fill(pgSubscribers + `
+			select s.id from subscriber s ` +
+			`where exists (select 1 ` + pgSubscriberClaims + ` and c.event_id = $1 offset 0)`),
 
 		// Each part is counted only up to 60 (sampleSize). If its 30th claim from the start is
 		// older than its 30th from the end, it has at least that many, so the query skips the
 		// count.
 		parts: fill(`with part as materialized (
 				select part.first, part.last,
-					(select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
+					(select c.claimed_at ` + pgPartClaims + `
 						order by c.claimed_at limit 1 offset {halfSampleOffset}) as early,
-					(select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
+					(select c.claimed_at ` + pgPartClaims + `
 						order by c.claimed_at desc limit 1 offset {halfSampleOffset}) as late
-				from (select (bounds ->> 0)::timestamptz as first, (bounds ->> 1)::timestamptz as last from json_array_elements($2::text::json) bounds) part
+				from ` + pgPartList + `
 			)
 			select case when early < late then {sampleSize} else (select count(*) from (
-				select 1 from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit {sampleSize}
+				select 1 ` + pgPartClaims + ` limit {sampleSize}
 			) few) end, to_json(early), to_json(late)
 			from part order by first`),
 

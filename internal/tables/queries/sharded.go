@@ -13,11 +13,19 @@ import (
 const (
 	shardedSubscribers = `select distinct subscriber_id from {schema}idempotency_claim order by subscriber_id`
 
-	// shardedEventIDs finds the event IDs that equal $2 with or without their shard key. "A" is the
-	// character after "@", so the range covers every ID that starts with $2 and "@".
+	// shardedEventIDs finds the event IDs that equal $2 with or without their shard key.
 	shardedEventIDs = `select event_id from {schema}idempotency_claim
-		where subscriber_id = $1 and (event_id = $2 or event_id > concat($2, '@') and event_id < concat($2, 'A') and ` + tables.PlainID + ` = $2)
-		order by event_id limit 100`
+		where subscriber_id = $1 and (event_id = $2 or ` + matchesPlainID + `)
+		order by event_id limit ` + maxFoundIDs
+)
+
+const (
+	// matchesPlainID matches the event IDs that consist of $2 and a shard key. "A" is the character
+	// after "@", so the range covers every ID that starts with $2 and "@".
+	matchesPlainID = `event_id > concat($2, '@') and event_id < concat($2, 'A') and ` + tables.PlainID + ` = $2`
+
+	// maxFoundIDs limits how many claims [Sharded.Find] returns for each subscriber.
+	maxFoundIDs = `100`
 )
 
 // Sharded adapts [Queries] to tables with a shard key. Except for Find, its methods query each

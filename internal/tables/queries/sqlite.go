@@ -2,6 +2,43 @@ package queries
 
 import "github.com/watermill-idempotency/idempotency/internal/tables"
 
+const (
+	// sqliteSubscribers lists the subscriber IDs, followed by a NULL. It skips through the index
+	// from one subscriber to the next, instead of reading every claim.
+	sqliteSubscribers = `with recursive subscriber (id) as (
+				select min(subscriber_id) from main.idempotency_claim
+				union all
+				select (select min(c.subscriber_id) from main.idempotency_claim c where c.subscriber_id > s.id) ` +
+		`from subscriber s where s.id is not null
+			)`
+
+	// sqliteSubscriberClaims selects the claims of subscriber s.
+	sqliteSubscriberClaims = `from main.idempotency_claim c where c.subscriber_id = s.id`
+
+	// sqliteMessageClaim selects the claim of stored message p.
+	sqliteMessageClaim = `from main.idempotency_claim c ` +
+		`where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
+
+	// sqliteUnpublishedTotals has each subscriber's number of events with stored messages, and the
+	// time of the oldest.
+	sqliteUnpublishedTotals = `unpublished as (
+				select p.subscriber_id, count(distinct p.event_id) as events,
+					min((select c.claimed_at ` + sqliteMessageClaim + `)) as oldest
+				from main.idempotency_produced_message p group by p.subscriber_id
+			)`
+
+	// sqliteCutoff is the time $2 seconds ago, in the format of claimed_at.
+	sqliteCutoff = `strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')`
+
+	// sqlitePartList has a row for each part of a period. $2 is the result of [partsAsJSON].
+	sqlitePartList = `(select json_extract(value, '$[0]') as first, json_extract(value, '$[1]') as last ` +
+		`from json_each($2)) part`
+
+	// sqlitePartClaims selects the claims of subscriber $1 in one row of sqlitePartList.
+	sqlitePartClaims = `from main.idempotency_claim c ` +
+		`where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last`
+)
+
 // sqliteStatements returns the SQL for SQLite, where the tables are always in the main schema.
 func sqliteStatements(fill tables.Filler) Statements {
 	const (
@@ -17,34 +54,26 @@ func sqliteStatements(fill tables.Filler) Statements {
 
 		unpublished: `select subscriber_id, event_id, topic, claimed_at, messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
-					(select c.topic from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as topic,
-					(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as claimed_at
-				from main.idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
-			) event where claimed_at <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by claimed_at limit $3`,
+					(select c.topic ` + sqliteMessageClaim + `) as topic,
+					(select c.claimed_at ` + sqliteMessageClaim + `) as claimed_at
+				from main.idempotency_produced_message p ` +
+			`where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
+			) event where claimed_at <= ` + sqliteCutoff + ` order by claimed_at limit $3`,
 
-		// The recursive CTE skips through the index from one subscriber to the next.
-		stats: fill(`with recursive subscriber (id) as (
-				select min(subscriber_id) from main.idempotency_claim
-				union all
-				select (select min(c.subscriber_id) from main.idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
-			), unpublished as (
-				select p.subscriber_id, count(distinct p.event_id) as events,
-					min((select c.claimed_at from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id)) as oldest
-				from main.idempotency_produced_message p group by p.subscriber_id
-			)
+		stats: fill(sqliteSubscribers + `, ` + sqliteUnpublishedTotals + `
 			select s.id,
-				(select count(*) from (select 1 from main.idempotency_claim c where c.subscriber_id = s.id limit {maxCounted}) few),
-				(select min(c.claimed_at) from main.idempotency_claim c where c.subscriber_id = s.id),
-				(select max(c.claimed_at) from main.idempotency_claim c where c.subscriber_id = s.id),
+				(select count(*) from (select 1 ` + sqliteSubscriberClaims + ` limit {maxCounted}) few),
+				(select min(c.claimed_at) ` + sqliteSubscriberClaims + `),
+				(select max(c.claimed_at) ` + sqliteSubscriberClaims + `),
 				coalesce(u.events, 0), u.oldest
 			from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id`),
 		statsLimit: maxCountedClaims,
 
-		oldest: `select max(claimed_at) from (
+		oldest: fill(`select max(claimed_at) from (
 				select claimed_at from main.idempotency_claim
-				where subscriber_id = $1 and claimed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') and claimed_at > $3
-				order by claimed_at limit 1000
-			) batch`,
+				where subscriber_id = $1 and claimed_at < ` + sqliteCutoff + ` and claimed_at > $3
+				order by claimed_at limit {batchSize}
+			) batch`),
 
 		purge:       `delete ` + inBatch + ` and not ` + hasMessages,
 		forgetBatch: `delete ` + inBatch + ` and topic not like $4 and not ` + hasMessages,
@@ -52,26 +81,22 @@ func sqliteStatements(fill tables.Filler) Statements {
 		countBatch: `select count(*), count(case when ` + hasMessages + ` then 1 end) ` +
 			inBatch + ` and topic not like $4`,
 
-		subscribersOf: `with recursive subscriber (id) as (
-				select min(subscriber_id) from main.idempotency_claim
-				union all
-				select (select min(c.subscriber_id) from main.idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
-			)
-			select s.id from subscriber s where exists (select 1 from main.idempotency_claim c where c.subscriber_id = s.id and c.event_id = $1)`,
+		subscribersOf: sqliteSubscribers + `
+			select s.id from subscriber s where exists (select 1 ` + sqliteSubscriberClaims + ` and c.event_id = $1)`,
 
 		// Each part is counted only up to 60 (sampleSize). If its 30th claim from the start is
 		// older than its 30th from the end, it has at least that many, so the query skips the
 		// count.
 		parts: fill(`with part as materialized (
 				select part.first, part.last,
-					(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
+					(select c.claimed_at ` + sqlitePartClaims + `
 						order by c.claimed_at limit 1 offset {halfSampleOffset}) as early,
-					(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
+					(select c.claimed_at ` + sqlitePartClaims + `
 						order by c.claimed_at desc limit 1 offset {halfSampleOffset}) as late
-				from (select json_extract(value, '$[0]') as first, json_extract(value, '$[1]') as last from json_each($2)) part
+				from ` + sqlitePartList + `
 			)
 			select case when early < late then {sampleSize} else (select count(*) from (
-				select 1 from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit {sampleSize}
+				select 1 ` + sqlitePartClaims + ` limit {sampleSize}
 			) few) end, early, late
 			from part order by first`),
 

@@ -10,6 +10,10 @@ import (
 // maxCountedClaims is the [Statements.statsLimit] of MySQL and SQLite.
 const maxCountedClaims = 10_000
 
+// batchSize is the number of claims in a batch of [Queries.inBatches]. A batch also includes any
+// further claims with the same time as its last one.
+const batchSize = 1000
+
 // discardedTopics is a LIKE pattern for the topics of claims that were written when an operator
 // discarded or skipped an event.
 const discardedTopics = event.DiscardedPrefix + "%"
@@ -42,9 +46,9 @@ type Statements struct {
 	// estimates large numbers itself.
 	statsLimit int64
 
-	// oldest finds the end of the next batch for [Queries.inBatches]. It takes the subscriber ID, a
-	// minimum age in seconds and the end of the previous batch. It returns the time of the batch's
-	// last claim, or NULL if no claims are left.
+	// oldest finds the oldest [batchSize] claims that [Queries.inBatches] hasn't visited yet. It
+	// takes the subscriber ID, a minimum age in seconds and the end of the previous batch. It
+	// returns the time of the batch's last claim, or NULL if no claims are left.
 	oldest string
 
 	// purge deletes a batch's claims, except those with unpublished messages. It takes the
@@ -73,10 +77,11 @@ type Statements struct {
 	name string
 }
 
-// limitPlaceholders returns the limits that the statements share with the code that interprets
-// their results. The offset of the nth row is n-1.
+// limitPlaceholders returns the row limits that the statements use. The offset of the nth row is
+// n-1.
 func limitPlaceholders() tables.Placeholders {
 	return tables.Placeholders{
+		"batchSize":        strconv.Itoa(batchSize),
 		"sampleSize":       strconv.Itoa(sampleSize),
 		"halfSampleOffset": strconv.Itoa(sampleSize/2 - 1),
 		"maxCounted":       strconv.Itoa(maxCountedClaims),

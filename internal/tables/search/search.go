@@ -16,6 +16,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
+// These sort before every claim time and every operation key; see [index.floor].
+const (
+	beforeAllClaims = "0001-01-01"
+	beforeAllKeys   = ""
+)
+
 // Claim is an event that a subscriber has processed, or that an operator has discarded.
 type Claim struct {
 	idempotency.Key
@@ -58,7 +64,7 @@ func (s *Searcher) Claims(ctx context.Context, text string, limit int) (Result[C
 			groupsQuery:  s.subscribers,
 			boundQuery:   s.claimBound,
 			matchesQuery: s.claimMatches,
-			floor:        "0001-01-01",
+			floor:        beforeAllClaims,
 			isByTime:     true,
 		},
 		scanMatch: scanClaim,
@@ -80,7 +86,7 @@ func (s *Searcher) Calls(ctx context.Context, text string, limit int) (Result[Ca
 			groupsQuery:  s.callNames,
 			boundQuery:   s.callBound,
 			matchesQuery: s.callMatches,
-			floor:        "",
+			floor:        beforeAllKeys,
 		},
 		scanMatch: scanCall,
 		text:      text,
@@ -92,8 +98,8 @@ func (s *Searcher) Calls(ctx context.Context, text string, limit int) (Result[Ca
 }
 
 // Subscribers returns the sorted IDs of the subscribers that consume a topic, judging by each
-// subscriber's 20 newest claims. Claims for discarded events don't count. If a shard is down,
-// Subscribers returns the other shards' IDs along with an error.
+// subscriber's newest claims (see [topicSampleSize]). Claims for discarded events don't count. If a
+// shard is down, Subscribers returns the other shards' IDs along with an error.
 func (s *Searcher) Subscribers(ctx context.Context, topic string) ([]string, error) {
 	ctx, reader, cancel := newReader(ctx)
 	defer cancel()

@@ -11,7 +11,11 @@ import (
 const (
 	postgreSQLVersion = `^PostgreSQL (1[3-9]|[2-9]\d)(\.\d+|beta\d+|rc\d+|devel)? `
 	mariaDBVersion    = `MariaDB`
-	mySQLVersion      = `^([89]|\d\d)\.\d+\.\d+(-\d\S*|(-google|-azure|-commercial|(-u\d+)?-cloud)?(-log)?)$`
+
+	// MySQL reports only a number, with an optional suffix from its distributor, as in
+	// "8.0.36-0ubuntu0.22.04.1" or "8.0.33-u3-cloud". Other suffixes, as in "8.0.11-TiDB-v8.5.0",
+	// don't match.
+	mySQLVersion = `^([89]|\d\d)\.\d+\.\d+(-\d\S*|(-google|-azure|-commercial|(-u\d+)?-cloud)?(-log)?)$`
 )
 
 // familiar matches the versions of PostgreSQL, MariaDB and MySQL, but not those of servers that are
