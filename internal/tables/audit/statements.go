@@ -23,26 +23,27 @@ type Statements struct {
 }
 
 // The dialects differ only in how they handle times, and in whether a purge is limited to a batch.
+// {time} is changed_at as text for [tables.Timestamp], and {cutoff} is $2 seconds ago.
 var (
 	postgreSQLPlaceholders = tables.Placeholders{
-		"now":     "clock_timestamp()",
-		"time":    "to_json(changed_at)",
-		"cutoff":  "now() - make_interval(secs => $2)",
-		"bounded": "",
+		"now":        "clock_timestamp()",
+		"time":       "to_json(changed_at)",
+		"cutoff":     "now() - make_interval(secs => $2)",
+		"batchLimit": "",
 	}
 
 	mySQLPlaceholders = tables.Placeholders{
-		"now":     "utc_timestamp(6)",
-		"time":    "concat(changed_at)",
-		"cutoff":  "utc_timestamp(6) - interval $2 second",
-		"bounded": " limit 5000",
+		"now":        "utc_timestamp(6)",
+		"time":       "concat(changed_at)",
+		"cutoff":     "utc_timestamp(6) - interval $2 second",
+		"batchLimit": " limit 5000",
 	}
 
 	sqlitePlaceholders = tables.Placeholders{
-		"now":     "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
-		"time":    "changed_at",
-		"cutoff":  "strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')",
-		"bounded": "",
+		"now":        "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
+		"time":       "changed_at",
+		"cutoff":     "strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')",
+		"batchLimit": "",
 	}
 )
 
@@ -66,6 +67,8 @@ func buildStatements(fill tables.Filler) Statements {
 		// In sharded tables, all entries have the shard key '0'.
 		changeValues: fill("({ifSharded '0', }{now}, ?, ?, ?, ?, ?, ?)"),
 
+		// {ifSharded SQL} expands to the SQL only in sharded tables. Where two spaces follow the
+		// name, the second is part of that SQL.
 		findChanges: fill(selectChanges + `
 				where {ifSharded shard_key = '0' and }(event_id = $1{ifSharded  or ` + matchesAnyShardKey + `})
 				order by changed_at desc limit $2`),
@@ -73,9 +76,10 @@ func buildStatements(fill tables.Filler) Statements {
 		listChanges: fill(selectChanges + `
 				where {ifSharded shard_key = '0' and }subscriber_id = $1 order by changed_at desc limit $2`),
 
+		// This returns 0 or 1, and stops at the first old entry.
 		anyOldChange: fill("select count(*) from " +
 			"(select id " + fromOldChanges + " order by changed_at limit 1) oldest limit 1"),
 
-		purgeChanges: fill("delete " + fromOldChanges + "{bounded}"),
+		purgeChanges: fill("delete " + fromOldChanges + "{batchLimit}"),
 	}
 }

@@ -10,10 +10,11 @@ import (
 // run every statement listed here.
 type Statements struct {
 	// saveFailure inserts a failure, or replaces the event's previous one and increments its count.
+	// It takes the subscriber ID, event ID, topic, outcome and error.
 	saveFailure string
 
-	// failed lists the failures that aren't settled, newest first. An empty event ID matches every
-	// event.
+	// failed lists the failures that aren't settled, newest first, with the time as text for
+	// [tables.Timestamp]. It takes an event ID and a limit. An empty event ID matches every event.
 	failed string
 
 	// forgetFailure deletes one failure. It must end with its WHERE clause, which
@@ -24,53 +25,71 @@ type Statements struct {
 	purgeFailures string
 }
 
-func postgreSQLStatements(in tables.Filler) Statements {
-	return Statements{
-		saveFailure: in(`insert into {schema}idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
-			on conflict (subscriber_id, event_id) do update
-			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, failed_at = now(), times = f.times + 1`),
+// selectClaim returns a row if the failure with the alias f has a claim.
+const selectClaim = `select 1 from {schema}idempotency_claim c ` +
+	`where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id`
 
-		// Sorting first means that claims only have to be looked up for the newest failures.
-		failed: in(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, to_json(f.failed_at), f.times
-			from (select * from {schema}idempotency_failure where $1 in ('', event_id) order by failed_at desc offset 0) f
+func postgreSQLStatements(fill tables.Filler) Statements {
+	return Statements{
+		saveFailure: fill(`insert into {schema}idempotency_failure as f ` +
+			`(subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
+			on conflict (subscriber_id, event_id) do update
+			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, ` +
+			`failed_at = now(), times = f.times + 1`),
+
+		// Sorting first means that claims only have to be looked up for the newest failures. Each
+		// OFFSET 0 keeps the planner from merging its subquery into the outer query.
+		failed: fill(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, to_json(f.failed_at), f.times
+			from (select * from {schema}idempotency_failure where $1 in ('', event_id) ` +
+			`order by failed_at desc offset 0) f
 			where f.outcome = 'conflict' or not exists (
-				select 1 from {schema}idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id offset 0
+				` + selectClaim + ` offset 0
 			) order by f.failed_at desc limit $2`),
 
-		forgetFailure: in(`delete from {schema}idempotency_failure where subscriber_id = $1 and event_id = $2`),
+		forgetFailure: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and event_id = $2`),
 
-		purgeFailures: in(`delete from {schema}idempotency_failure ` +
+		purgeFailures: fill(`delete from {schema}idempotency_failure ` +
 			`where subscriber_id = $1 and failed_at < now() - make_interval(secs => $2)`),
 	}
 }
 
-func mySQLStatements(in tables.Filler) Statements {
+// mySQLStatements also serves Vitess. The placeholders add the shard key if the tables have one.
+// Any names after a statement are placeholders that it must contain; see [tables.Filler].
+func mySQLStatements(fill tables.Filler) Statements {
 	return Statements{
-		saveFailure: in(`insert into {schema}idempotency_failure ({shardColumn}subscriber_id, event_id, topic, outcome, error, failed_at) values ({shardValue}$1, $2, $3, $4, $5, utc_timestamp(6))
-			on duplicate key update topic = $3, outcome = $4, error = $5, failed_at = utc_timestamp(6), times = times + 1`, "shardColumn", "shardValue"),
+		saveFailure: fill(`insert into {schema}idempotency_failure `+
+			`({shardColumn}subscriber_id, event_id, topic, outcome, error, failed_at) `+
+			`values ({shardValue}$1, $2, $3, $4, $5, utc_timestamp(6))
+			on duplicate key update topic = $3, outcome = $4, error = $5, `+
+			`failed_at = utc_timestamp(6), times = times + 1`, "shardColumn", "shardValue"),
 
-		failed: in(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, concat(f.failed_at), f.times from {schema}idempotency_failure f
+		failed: fill(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, concat(f.failed_at), f.times `+
+			`from {schema}idempotency_failure f
 			where $1 in ('', {ifSharded `+tables.PlainID+`, }f.event_id) and (f.outcome = 'conflict' or not exists (
-				select 1 from {schema}idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+				`+selectClaim+`
 			)) order by f.failed_at desc limit $2`, "ifSharded"),
 
-		forgetFailure: in(`delete from {schema}idempotency_failure `+
+		forgetFailure: fill(`delete from {schema}idempotency_failure `+
 			`where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
 
-		purgeFailures: in(`delete from {schema}idempotency_failure ` +
+		purgeFailures: fill(`delete from {schema}idempotency_failure ` +
 			`where subscriber_id = $1 and failed_at < utc_timestamp(6) - interval $2 second`),
 	}
 }
 
 func sqliteStatements(tables.Filler) Statements {
 	return Statements{
-		saveFailure: `insert into main.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
+		saveFailure: `insert into main.idempotency_failure as f ` +
+			`(subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do update
-			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, failed_at = excluded.failed_at, times = f.times + 1`,
+			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, ` +
+			`failed_at = excluded.failed_at, times = f.times + 1`,
 
-		failed: `select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, f.failed_at, f.times from main.idempotency_failure f
+		failed: `select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, f.failed_at, f.times ` +
+			`from main.idempotency_failure f
 			where $1 in ('', f.event_id) and (f.outcome = 'conflict' or not exists (
-				select 1 from main.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+				select 1 from main.idempotency_claim c ` +
+			`where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 			)) order by f.failed_at desc limit $2`,
 
 		forgetFailure: `delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2`,
@@ -86,7 +105,7 @@ func sqliteStatements(tables.Filler) Statements {
 const (
 	// isFailureSettled uses a scalar subquery because that's never planned as a scan of all claims.
 	isFailureSettled = `(f.outcome <> 'conflict' and (
-		select 1 from {schema}idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+		` + selectClaim + `
 	) is not null)`
 
 	// selectFailures has the columns of a [failureRow].
@@ -100,16 +119,22 @@ const (
 
 // skipRetained skips the newest failures that fit into a full log, leaving room for the [Overflow]
 // entry.
+// MySQL and SQLite don't accept an OFFSET without a LIMIT.
 var skipRetained = "limit " + strconv.Itoa(MaxEntries) + " offset " + strconv.Itoa(MaxEntries-1)
 
 // excessFailures finds the failures to evict from a log with more than [MaxEntries] entries.
+// It takes the subscriber ID and [OverflowID], which is never evicted.
 var excessFailures = selectFailures + `(
 		select subscriber_id, event_id, outcome from {schema}idempotency_failure
 		where subscriber_id = $1 and event_id <> $2 order by failed_at desc ` + skipRetained + `
-	) f where (select count(*) from {schema}idempotency_failure where subscriber_id = $1) > ` + strconv.Itoa(MaxEntries)
+	) f where (select count(*) from {schema}idempotency_failure where subscriber_id = $1) > ` +
+	strconv.Itoa(MaxEntries)
 
 // shardedExcessFailures replaces [excessFailures] on sharded tables. It's simple enough for
 // Vitess's vtgate to merge the results from all shards.
-var shardedExcessFailures = `select f.subscriber_id, f.event_id, f.outcome <> 'conflict' and c.event_id is not null from {schema}idempotency_failure f
-		left join {schema}idempotency_claim c on c.shard_key = f.shard_key and c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+var shardedExcessFailures = `select f.subscriber_id, f.event_id, ` +
+	`f.outcome <> 'conflict' and c.event_id is not null ` +
+	`from {schema}idempotency_failure f
+		left join {schema}idempotency_claim c ` +
+	`on c.shard_key = f.shard_key and c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 		where f.subscriber_id = $1 and f.event_id <> $2 order by f.failed_at desc ` + skipRetained

@@ -22,17 +22,24 @@ type Table struct {
 
 var _ idempotency.CallLedger = (*Table)(nil)
 
-// Statements holds the ledger's SQL for one database. The cost tests (package costtest) must run
-// every statement listed here.
+// Statements holds the ledger's SQL for one database. Unless noted otherwise, $1 is the name of a
+// call and $2 is its operation key. The cost tests (package costtest) must run every statement
+// listed here.
 type Statements struct {
 	// beginCall records a new call, or takes over one that may be repeated. The statements run in
 	// order until one of them changes a row.
+	//
+	// $3 to $6 are the Request, Holder, Timeout and Repeat of an [idempotency.CallIntent], with
+	// durations in seconds. A call may be repeated if it has no response, has the same request,
+	// began less than Repeat ago, and isn't held by another delivery.
 	beginCall []string
 
 	// answerCall saves a response unless there already is one, and returns the stored response.
+	// $3 to $5 are the request, the holder and the response.
 	answerCall string
 
 	// callNotExecuted deletes a call, provided that the holder's attempt was the only one.
+	// $3 is the holder.
 	callNotExecuted string
 
 	// readCall returns the [callColumns] of one call.
@@ -44,9 +51,11 @@ type Statements struct {
 	exampleAnswer string
 
 	// openCalls returns the [callColumns] of calls that have no response, oldest first.
+	// It takes a name (empty for all), a minimum age in seconds and a limit.
 	openCalls string
 
 	// answerCallByHand saves a response from an operator, replacing any existing one.
+	// It takes the response, the name and the operation key.
 	answerCallByHand string
 
 	// forgetCall deletes a call that has no response and is no longer in progress.

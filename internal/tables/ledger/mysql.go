@@ -2,29 +2,42 @@ package ledger
 
 import "github.com/watermill-idempotency/idempotency/internal/tables"
 
-func mySQLStatements(in tables.Filler) Statements {
+// mySQLSelectCall has the [callColumns]. It converts begun_at to text for [tables.Timestamp]. The
+// last column reports whether the call is in progress.
+const mySQLSelectCall = `select name, call_key, request, answer, concat(begun_at), attempts, ` +
+	`answer is null and held_until > utc_timestamp(6)`
+
+// mySQLStatements returns the SQL for MySQL and Vitess. See [Statements] for what each statement
+// does and takes. Any names after a statement are placeholders that it must contain; see
+// [tables.Filler].
+func mySQLStatements(fill tables.Filler) Statements {
 	return Statements{
+		// MySQL's upsert has no WHERE clause, so taking over a call is a separate statement.
 		beginCall: []string{
-			in(`update {schema}idempotency_call set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
-				where name = $1 and call_key = $2 and answer is null and request = $3 and begun_at > utc_timestamp(6) - interval $6 second
+			fill(`update {schema}idempotency_call ` +
+				`set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
+				where name = $1 and call_key = $2 and answer is null and request = $3 ` +
+				`and begun_at > utc_timestamp(6) - interval $6 second
 					and (held_until <= utc_timestamp(6) or holder = $4)`),
-			in(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until)
+			fill(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until)
 				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second)`),
 		},
 
-		answerCall: in(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until, answer)
-				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6), $5) on duplicate key update answer = coalesce(answer, $5);
+		answerCall: fill(`insert into {schema}idempotency_call ` +
+			`(name, call_key, request, holder, begun_at, held_until, answer)
+				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6), $5) ` +
+			`on duplicate key update answer = coalesce(answer, $5);
 			select answer from {schema}idempotency_call where name = $1 and call_key = $2`),
 
-		callNotExecuted: in(`delete from {schema}idempotency_call ` +
+		callNotExecuted: fill(`delete from {schema}idempotency_call ` +
 			`where name = $1 and call_key = $2 and holder = $3 and attempts = 1 and answer is null`),
 
-		readCall: in(`select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
+		readCall: fill(mySQLSelectCall + `
 			from {schema}idempotency_call where name = $1 and call_key = $2`),
 
 		// Vitess's vtgate sorts the rows from all shards again, so each half of the union has to
 		// return its sort column.
-		exampleAnswer: in(`select answer from (
+		exampleAnswer: fill(`select answer from (
 				(select {ifSharded call_key, }answer, begun_at from {schema}idempotency_call force index (primary)
 					where name = $1 and call_key < $2 and answer is not null order by call_key desc limit 100)
 				union all
@@ -32,16 +45,17 @@ func mySQLStatements(in tables.Filler) Statements {
 					where name = $1 and call_key > $2 and answer is not null order by call_key limit 100)
 			) near order by begun_at desc limit 1`, "ifSharded"),
 
-		openCalls: in(`select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
+		openCalls: fill(mySQLSelectCall + `
 			from {schema}idempotency_call
-			where answer is null and $1 in ('', name) and begun_at <= utc_timestamp(6) - interval $2 second order by begun_at limit $3`),
+			where answer is null and $1 in ('', name) ` +
+			`and begun_at <= utc_timestamp(6) - interval $2 second order by begun_at limit $3`),
 
 		// MySQL only counts rows whose values change. Setting held_until makes the row count even
 		// if the response is the same as before.
-		answerCallByHand: in(`update {schema}idempotency_call set answer = $1, held_until = utc_timestamp(6) ` +
+		answerCallByHand: fill(`update {schema}idempotency_call set answer = $1, held_until = utc_timestamp(6) ` +
 			`where name = $2 and call_key = $3`),
 
-		forgetCall: in(`delete from {schema}idempotency_call
+		forgetCall: fill(`delete from {schema}idempotency_call
 			where name = $1 and call_key = $2 and answer is null and held_until <= utc_timestamp(6)`),
 	}
 }

@@ -83,11 +83,13 @@ type mySQLState struct {
 }
 
 const (
+	// mySQLStateQuery returns the fields of [mySQLState] in order, except for the last.
 	mySQLStateQuery = `
 		select identity, @@read_only, @@innodb_read_only, @@autocommit, @@log_bin and @@sync_binlog <> 1,
 			@@innodb_flush_log_at_trx_commit, @@max_allowed_packet
 		from {schema}idempotency_schema order by version desc limit 1`
 
+	// nonInnoDBTablesQuery takes an unquoted database name. 12 is the length of the tables' prefix.
 	nonInnoDBTablesQuery = `select count(*) from information_schema.tables
 			where table_schema = convert($1 using utf8mb4) and left(table_name, 12) = 'idempotency_' ` +
 		`and engine <> 'InnoDB' limit 1`

@@ -23,10 +23,19 @@ const gooseStatementFormat = "\n-- +goose StatementBegin\n%s\n-- +goose Statemen
 const hiddenClaimsCheck = `
 -- New tables in an earlier schema of the search path would hide the claims, so old events would count as new.
 do $$ begin
-	if exists (select from pg_class where oid = to_regclass('idempotency_claim') and relnamespace::regnamespace::text <> quote_ident(current_schema())
-		and (current_schema() = current_user and has_table_privilege(oid, 'insert') or strpos(col_description(oid, 1), '"' || current_schema() || '"') > 0))
-	then raise 'idempotency_claim is in a later schema of the search path; replace this file by one that is written with IDEMPOTENCY_SCHEMA'; end if; end $$;
+	if exists (select from pg_class where oid = to_regclass('idempotency_claim') and ` + isOutsideCurrentSchema + `
+		and ` + standsInForCurrentSchema + `)
+	then raise 'idempotency_claim is in a later schema of the search path; ` +
+	`replace this file by one that is written with IDEMPOTENCY_SCHEMA'; end if; end $$;
 `
+
+// isOutsideCurrentSchema is true for a table that isn't in the schema where new tables would go.
+const isOutsideCurrentSchema = `relnamespace::regnamespace::text <> quote_ident(current_schema())`
+
+// standsInForCurrentSchema approximates [pathEntry.standsInFor]: the current schema is the role's
+// own and the role may insert into the table, or a [skipMarker] names that schema.
+const standsInForCurrentSchema = `(current_schema() = current_user and has_table_privilege(oid, 'insert') ` +
+	`or strpos(col_description(oid, 1), '"' || current_schema() || '"') > 0)`
 
 // migrationScript is the content of a migration file for a third-party tool.
 type migrationScript struct {

@@ -23,7 +23,8 @@ type Statements struct {
 	// lastNumber returns the highest message number, or no row if the outbox is empty.
 	lastNumber string
 
-	// readMessage returns the first message whose number is between $1 and $2, inclusive.
+	// readMessage returns the first message whose number is between $1 and $2, inclusive. The
+	// columns are its number, creation time, envelope and stamp.
 	readMessage string
 
 	// discardMessage deletes the message with number $1 and stamp $2.
@@ -45,27 +46,12 @@ type Statements struct {
 }
 
 var postgreSQLStatements = Statements{
-	// The privilege functions return NULL for a table that's being dropped, hence IS TRUE and IS
-	// NOT TRUE.
-	//
-	// The last column detects whether created_at defaults to local time: a default in UTC would
-	// contain a constant, the name of the time zone. The query inspects the raw expression because
-	// pg_get_expr would block on a locked table.
-	findOutboxes: `select quote_ident(n.nspname) || '.', c.relname::text,
-			(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true,
-			has_any_column_privilege(c.oid, 'insert') is true, has_column_privilege(c.oid, m.attnum, 'update') is true,
-			exists (select from pg_attrdef d where d.adrelid = c.oid and d.adnum = t.attnum and d.adbin::text not like '%CONST %')
-		from pg_class c join pg_namespace n on n.oid = c.relnamespace
-		join pg_attribute o on o.attrelid = c.oid and o.attname = 'offset'
-		join pg_attribute m on m.attrelid = c.oid and m.attname = 'metadata'
-		join pg_attribute t on t.attrelid = c.oid and t.attname = 'created_at'
-		where c.relname like 'idempotency%outbox' and c.relkind in ('r', 'p') and c.relpersistence <> 't' and (
-			quote_ident(n.nspname) || '.' = $1 or not exists (select from pg_class where relnamespace = n.oid and relname = 'idempotency_claim')
-		)`,
+	findOutboxes: findOnPostgreSQL,
 
 	// The lock timeout keeps one locked outbox from using up the time for the others. Sequential
 	// scans are disabled because statistics collected while the table was empty would make the
-	// planner scan the whole backlog.
+	// planner scan the whole backlog. The last setting undoes any change to the session's format
+	// for binary data.
 	beforeRead: `set local lock_timeout = '1s'; set local enable_seqscan = off; set local bytea_output = 'hex'`,
 
 	firstMessages: `select "offset", to_json(created_at at time zone {zone}) from {table} order by "offset" limit $1`,
@@ -88,11 +74,45 @@ var postgreSQLStatements = Statements{
 	// may itself be waiting for lockOutbox.
 	discardAndKeepLease: `with gone as (delete from {table} where "offset" = $1 and ` + PostgreSQLStamp + ` = $2 ` +
 		`returning "offset", metadata), moved as (
-			update {table} next set metadata = (jsonb_build_object('batch', gone."offset"::text) || gone.metadata::jsonb)::json from gone
-			where (gone.metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
-				and next."offset" = (select "offset" from {table} where "offset" > $1 order by "offset" limit 1 for update skip locked)
+			` + moveLease + `
 		) select 1 from gone`,
 }
+
+// findOnPostgreSQL lists the outboxes in the store's schema, whose prefix is $1, and in schemas
+// without a claims table. The joins rule out tables that lack an outbox's columns.
+//
+// The privilege functions return NULL for a table that's being dropped, hence IS TRUE and IS NOT
+// TRUE.
+const findOnPostgreSQL = `select quote_ident(n.nspname) || '.', c.relname::text,
+			(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true,
+			has_any_column_privilege(c.oid, 'insert') is true, ` +
+	`has_column_privilege(c.oid, m.attnum, 'update') is true,
+			` + defaultsToLocalTime + `
+		from pg_class c join pg_namespace n on n.oid = c.relnamespace
+		join pg_attribute o on o.attrelid = c.oid and o.attname = 'offset'
+		join pg_attribute m on m.attrelid = c.oid and m.attname = 'metadata'
+		join pg_attribute t on t.attrelid = c.oid and t.attname = 'created_at'
+		where c.relname like 'idempotency%outbox' and ` + isPermanentTable + ` and (
+			quote_ident(n.nspname) || '.' = $1 ` +
+	`or not exists (select from pg_class where relnamespace = n.oid and relname = 'idempotency_claim')
+		)`
+
+// defaultsToLocalTime detects whether created_at defaults to local time: a default in UTC would
+// contain a constant, the name of the time zone. It inspects the raw expression because pg_get_expr
+// would block on a locked table.
+const defaultsToLocalTime = `exists (select from pg_attrdef d ` +
+	`where d.adrelid = c.oid and d.adnum = t.attnum and d.adbin::text not like '%CONST %')`
+
+// isPermanentTable matches ordinary and partitioned tables that aren't temporary.
+const isPermanentTable = `c.relkind in ('r', 'p') and c.relpersistence <> 't'`
+
+// moveLease copies an unexpired lease from the deleted message, "gone", to the next one. If the
+// lease already has a "batch" field, it keeps it, because the right side of || wins.
+const moveLease = `update {table} next ` +
+	`set metadata = (jsonb_build_object('batch', gone."offset"::text) || gone.metadata::jsonb)::json from gone
+			where (gone.metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
+				and next."offset" = (select "offset" from {table} ` +
+	`where "offset" > $1 order by "offset" limit 1 for update skip locked)`
 
 // selectWithLockTimeout starts a SELECT that waits at most one second for a locked table. MariaDB
 // obeys the first SQL comment, and MySQL the second.
@@ -123,6 +143,7 @@ var sqliteStatements = Statements{
 
 	firstMessages: `select id, created_at from {table} order by id limit $1`,
 
+	// As on MySQL, the condition makes the query fail on a table without an envelope column.
 	lastNumber: `select id from {table} where envelope is not null order by id desc limit 1`,
 
 	readMessage: `select id, created_at, envelope, ` + SQLiteStamp +

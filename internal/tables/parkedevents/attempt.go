@@ -36,6 +36,7 @@ func (tx nameTx) endFailedRetry(ctx context.Context, e parked.Leased, f parked.F
 		return nil
 	}
 
+	// The row exists and has the same event ID, so only a correction can have made it outdated.
 	isCorrected, err := tx.isOutdated(ctx, e)
 	if err != nil {
 		return err

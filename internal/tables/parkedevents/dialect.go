@@ -11,7 +11,7 @@ import (
 // placeholders in braces wherever the SQL varies; see [tables.Placeholders].
 type dialect interface {
 	// placeholders returns the SQL for the following placeholders. A placeholder is empty if the
-	// database doesn't need it.
+	// database doesn't need it. {schema} is filled in separately, by [tables.In].
 	//
 	// Time:
 	//
@@ -22,7 +22,7 @@ type dialect interface {
 	//
 	//	{by index}          forces the use of idempotency_parked_<index>
 	//	{byID}              forces the use of the primary key
-	//	{bounded}           a huge LIMIT that only serves to override session settings
+	//	{bounded}           a huge LIMIT for MySQL's sql_select_limit and sql_safe_updates
 	//	{inIndexOrder col}  sorts a subquery by col, the next column of its index
 	//
 	// Binary data:

@@ -14,6 +14,8 @@ import (
 // isUnprocessed is false for a parked event p whose handler committed before the discard got the
 // claim. A claim with a different fingerprint doesn't count, because it belongs to another message.
 // The argument is a pattern for the topics of discarded events' claims.
+//
+// The outer coalesce covers an event with no claim, and the inner one a missing fingerprint.
 const isUnprocessed = `(despite_claim or coalesce((
 		select c.topic like ? or coalesce(c.fingerprint <> p.fingerprint, false)
 		from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id

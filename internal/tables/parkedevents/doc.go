@@ -19,7 +19,9 @@
 // [parked.Behind]. An event that's "set aside", such as a conflict, belongs to no queue and so
 // blocks nothing.
 //
-// The schema calls a queue a "line", and an event's position in it a "place".
+// The schema calls a queue a "line", and an event's position in it a "place". The column "context"
+// holds the event's [parked.Notes], held_until is when its lease expires, and served_at is a name's
+// last heartbeat. All times are in microseconds.
 //
 // # The gate
 //

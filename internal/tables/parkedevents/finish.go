@@ -196,6 +196,7 @@ func requestFor(batch []*finishRequest, r row) *finishRequest {
 
 // finishInOneStatement does all the work of [nameTx.finishBatch] with [finishOnPostgreSQL].
 func (tx nameTx) finishInOneStatement(ctx context.Context, batch []*finishRequest) error {
+	// An ID alone doesn't identify an event, so it's paired with the hash; see [row.matchesLease].
 	var ids, hashesWithIDs, leaseMicros []string
 	for _, req := range batch {
 		id := strconv.FormatInt(req.event.ID, 10)

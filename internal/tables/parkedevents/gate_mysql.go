@@ -95,6 +95,8 @@ func (t *Table) mayGetSecondConn(pool sql.DBStats) bool {
 	if pool.MaxOpenConnections == 1 {
 		return false
 	}
+	// This includes an unlimited pool, whose maximum is 0, since the event's own connection is in
+	// use.
 	if pool.InUse != pool.MaxOpenConnections {
 		return true
 	}

@@ -115,6 +115,7 @@ func (tx nameTx) recountQueues(ctx context.Context) error {
 		return rows.Scan(&q.hash, &q.total.events, &q.total.bytes)
 	}
 
+	// Only the head has a nonzero line_events, so the sum is the queue's recorded length.
 	query := tx.expand(`select line, count(*), sum(bytes) from {schema}idempotency_parked
 		where name = ? and line is not null group by line having count(*) <> sum(line_events) {bounded}`)
 	miscounted, err := queryAll(ctx, tx.conn, scan, query, tx.name)

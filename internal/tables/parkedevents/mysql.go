@@ -18,7 +18,7 @@ type mySQL struct{}
 
 func (mySQL) placeholders() tables.Placeholders {
 	return tables.Placeholders{
-		"now":         "timestampdiff(microsecond, 19700101, utc_timestamp(6))",
+		"now":         "timestampdiff(microsecond, 19700101, utc_timestamp(6))", // since 1970-01-01
 		"claimTime":   "utc_timestamp(6)",
 		"byID":        "force index (primary)",
 		"by":          "force index (idempotency_parked_{arg})",
@@ -30,10 +30,12 @@ func (mySQL) placeholders() tables.Placeholders {
 		"orUpdate":    "on duplicate key update",
 		"orNothing":   "",
 		"ignore":      "ignore",
-		"ofName":      ";\nselect {arg} from {schema}idempotency_parked_name where name = $1 limit 1",
 		"forKeyShare": "",
 		"forUpdate":   "",
 		"skipLocked":  "for update skip locked",
+
+		// MySQL has no RETURNING, so a second statement reads the row.
+		"ofName": ";\nselect {arg} from {schema}idempotency_parked_name where name = $1 limit 1",
 
 		// With sql_safe_updates, the server rejects some plans unless the statement has a LIMIT.
 		"bounded": "limit 1000000000",
@@ -41,10 +43,13 @@ func (mySQL) placeholders() tables.Placeholders {
 		// MySQL reads in index order anyway, and an ORDER BY would make it sort all the rows.
 		"inIndexOrder": "",
 
+		// The argument becomes a subquery. The row of NULLs only gives names to its columns.
 		"pairs": "(select null as asked_line, null as asked_event union all ?) pairs where asked_event is not null",
 	}
 }
 
+// gateCondition leaves {arg} in each subquery for an optional locking clause, as in {gate lock in
+// share mode}.
 func (mySQL) gateCondition(queueHash, eventHash string) string {
 	hasQueue := "(select 1 from {schema}idempotency_parked force index (idempotency_parked_line) " +
 		"where line = " + queueHash + " limit 1 {arg})"

@@ -159,7 +159,9 @@ func (tx nameTx) insertEvent(ctx context.Context, event incomingEvent, queueTota
 	return tx.addToNameTotal(ctx, event.size)
 }
 
-// insertArgs returns the arguments for [Statements.insert].
+// insertArgs returns the arguments for [Statements.insert]. [countOnPostgreSQL] depends on their
+// number and order. queueTotal is zero for an event that waits behind another, since only a head
+// carries totals.
 func (tx nameTx) insertArgs(event incomingEvent, queueTotal usage) []any {
 	return []any{
 		event.Name,

@@ -49,6 +49,7 @@ func (tx nameTx) deleteRows(ctx context.Context, rows []row) (map[string]*row, e
 		}
 	}
 
+	// The statement takes the count twice: to tell whether any events remain, and to subtract it.
 	if err := tx.exec(ctx, tx.subtractUsage, len(rows), len(rows), freedBytes, tx.name); err != nil {
 		return nil, err
 	}

@@ -14,8 +14,14 @@ import (
 type sqlite struct{}
 
 func (sqlite) placeholders() tables.Placeholders {
+	const (
+		unixEpochJulianDay = "2440587.5"
+		millisPerDay       = "86400000"
+		unixMillis         = "round((julianday('now') - " + unixEpochJulianDay + ") * " + millisPerDay + ")"
+	)
+
 	return tables.Placeholders{
-		"now":          "cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000",
+		"now":          "cast(" + unixMillis + " as integer) * 1000",
 		"claimTime":    "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
 		"byID":         "",
 		"by":           "indexed by idempotency_parked_{arg}",

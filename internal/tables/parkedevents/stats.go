@@ -8,13 +8,25 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
+// countStuck counts the stuck events among the aggregated rows.
+const countStuck = "count(case state when 'stuck' then 1 end)"
+
 // selectStats summarizes each name that has events or was served recently. All three arguments are
 // the period that counts as recent.
-const selectStats = `select n.name, max(n.events), max(n.bytes), max(served_at), max(served_at) > {now} - ?, max(full_at) > {now} - ?,
-			count(case state when 'retrying' then 1 end), count(case state when 'unavailable' then 1 end), count(case state when 'stuck' then 1 end),
-			min(parked_at), min(case state when 'stuck' then parked_at end)
-		from {schema}idempotency_parked_name n left join {schema}idempotency_parked p {by due} on p.name = n.name and ` + isHead + `
-		where served_at > {now} - ? or exists (select 1 from {schema}idempotency_parked e {by due} where e.name = n.name)
+//
+// The join repeats the name's row for each head, so max only serves to pick that row's values.
+const selectStats = "select n.name, max(n.events), max(n.bytes), max(served_at), " +
+	"max(served_at) > {now} - ?, " + // IsServed
+	"max(full_at) > {now} - ?,\n\t\t\t" + // IsFull
+	"count(case state when 'retrying' then 1 end), " +
+	"count(case state when 'unavailable' then 1 end), " +
+	countStuck + ",\n\t\t\t" +
+	"min(parked_at), " + // Oldest
+	"min(case state when 'stuck' then parked_at end)\n\t\t" + // OldestStuck
+	"from {schema}idempotency_parked_name n " +
+	"left join {schema}idempotency_parked p {by due} on p.name = n.name and " + isHead + `
+		where served_at > {now} - ? ` +
+	`or exists (select 1 from {schema}idempotency_parked e {by due} where e.name = n.name)
 		group by n.name order by n.name limit 10000`
 
 // Stats implements [parked.Operator].
@@ -45,15 +57,19 @@ func scanStats(rows *sql.Rows, s *parked.Stats) error {
 	return nil
 }
 
-const countStuck = "count(case state when 'stuck' then 1 end)"
-
 // selectGroups summarizes the error groups, each with the error of its oldest event. Groups with
 // stuck events come first, and larger groups before smaller ones.
 const selectGroups = `select g.*, (select {bytes error} from {schema}idempotency_parked where id = first_id) from (
-			select name, error_group, max(joined) as revision, min(id) as first_id, count(*) as events,
-				count(case state when 'unavailable' then 1 end) as unavailable, ` + countStuck + ` as stuck, sum(line_events - 1) as behind, min(parked_at) as oldest
-			from {schema}idempotency_parked where ` + isHead + ` group by name, error_group order by ` + countStuck + ` = 0, events desc, first_id limit ?
+			` + selectGroupTotals + `
 		) g order by stuck = 0, events desc, first_id {bounded}`
+
+// selectGroupTotals has every column for [scanGroup] except the error. It takes the maximum number
+// of groups.
+const selectGroupTotals = `select name, error_group, max(joined) as revision, min(id) as first_id, count(*) as events,
+				count(case state when 'unavailable' then 1 end) as unavailable, ` +
+	countStuck + ` as stuck, sum(line_events - 1) as behind, min(parked_at) as oldest
+			from {schema}idempotency_parked where ` + isHead + ` group by name, error_group ` +
+	`order by ` + countStuck + ` = 0, events desc, first_id limit ?`
 
 // Groups implements [parked.Operator].
 func (t *Table) Groups(ctx context.Context, limit int) ([]parked.Group, error) {
@@ -82,6 +98,8 @@ func scanGroup(rows *sql.Rows, g *parked.Group) error {
 	return nil
 }
 
+// selectErrors returns the error of each event in a group. It takes the name, group and revision of
+// a [groupToken].
 const selectErrors = "select {bytes error} " + fromHeads + " and error_group = ? and joined <= ? {bounded}"
 
 // Errors implements [parked.Operator].
@@ -105,7 +123,10 @@ func (t *Table) Errors(ctx context.Context, token string, limit int) (parked.Err
 	return parked.ListErrors(counts, limit), err
 }
 
-const selectProgress = `select {now}, count(case when failed_at <= ? and state = 'retrying' and due_at <= {now} then 1 end),
+// selectProgress returns the fields of [parked.Progress] for the heads that were already parked at
+// a given time. Its third argument is the name, and the others are all that time.
+const selectProgress = `select {now}, ` +
+	`count(case when failed_at <= ? and state = 'retrying' and due_at <= {now} then 1 end),
 		count(case when failed_at > ? then 1 end) ` + fromHeads + " and parked_at <= ? limit 1"
 
 // Progress implements [parked.Operator].
