@@ -7,7 +7,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // errNoTx is [idempotency.ErrNoTx] with advice for the outbox, where the usual mistake is to
@@ -38,7 +37,7 @@ func InTx(ctx context.Context, tx any) context.Context {
 type txFinder func(ctx context.Context) (any, error)
 
 // userOrHandlerTx is the [txFinder] for an [Outbox]. It prefers a transaction from [InTx] to the
-// handler's transaction.
+// handler's transaction, even if the handler's was added to the context later.
 func userOrHandlerTx(ctx context.Context) (any, error) {
 	if tx := ctx.Value(txKey{}); tx != nil {
 		return tx, nil
@@ -55,7 +54,8 @@ func userOrHandlerTx(ctx context.Context) (any, error) {
 // context last. An in-memory broker can pass the producer's context on to a handler, and the
 // handler's messages must not end up in the producer's [InTx] transaction.
 func innermostTx(ctx context.Context) (any, error) {
-	if handlerctx.HasScope(ctx, handlerctx.UserTx) {
+	isUserTxInnermost := handlerctx.HasScope(ctx, handlerctx.UserTx)
+	if isUserTxInnermost {
 		return userOrHandlerTx(ctx)
 	}
 	return idempotency.TxFromContext[any](ctx)
@@ -78,16 +78,4 @@ type withoutValues struct {
 
 func (withoutValues) Value(any) any {
 	return nil
-}
-
-// withShutdownGrace returns a context that stays alive for shutdownGrace after ctx is canceled.
-func withShutdownGrace(ctx context.Context) (context.Context, context.CancelFunc) {
-	return wait.Outlast(ctx, ctx.Done(), shutdownGrace)
-}
-
-// withPollGrace returns a context that gives a running poll time to finish after ctx is canceled.
-// Interrupting the poll's COMMIT could leave a lease that nobody releases, which would block
-// Shutdown.
-func withPollGrace(ctx context.Context) (context.Context, context.CancelFunc) {
-	return wait.Outlast(ctx, ctx.Done(), cleanupTime)
 }

@@ -89,7 +89,8 @@ type leaseDialect interface {
 	// holdLease takes or renews the lease for owner, and reports whether owner now has it.
 	holdLease(ctx context.Context, q querier, owner int64) (bool, error)
 
-	// releaseLease releases the lease if owner has it.
+	// releaseLease releases the lease if owner has it. On MySQL and SQLite, owner may also be a
+	// batch's first offset.
 	releaseLease(ctx context.Context, q querier, owner int64) error
 }
 

@@ -20,6 +20,18 @@ const (
 	maxLogInterval = 5 * time.Minute
 )
 
+// Each of these log lines describes a problem and its fix. If a particular message has failed,
+// writeFailure continues the sentence with the command that discards it.
+const (
+	databaseFailureText = "outbox cannot use its table; repair the database"
+
+	sequentialFailureText = "outbox cannot publish its next message, and all its topics wait until an instance can; " +
+		"repair the broker"
+
+	keyedFailureText = "outbox cannot publish a message, and its ordering key waits until an instance can; " +
+		"repair the broker"
+)
+
 // failureLog is where a forwarder's failure trackers write. They share it so that the latest log
 // line always gives the current reason for a stall, even if the database and the broker fail in
 // turn.
@@ -61,7 +73,7 @@ func (l *failureLog) writeRecovery(after time.Duration) {
 type failureTracker struct {
 	log *failureLog
 
-	// text describes the problem and its fix.
+	// text is the line to log, such as databaseFailureText.
 	text string
 
 	// failingSince is zero while the dependency is healthy.

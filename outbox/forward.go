@@ -109,12 +109,9 @@ const (
 func newForwarder(
 	o *Outbox, broker message.Publisher, logger watermill.LoggerAdapter, publishGrace time.Duration,
 ) *forwarder {
-	const databaseText = "outbox cannot use its table; repair the database"
-	brokerText := "outbox cannot publish its next message, and all its topics wait until an instance can; " +
-		"repair the broker"
+	brokerText := sequentialFailureText
 	if o.orderingKey != nil {
-		brokerText = "outbox cannot publish a message, and its ordering key waits until an instance can; " +
-			"repair the broker"
+		brokerText = keyedFailureText
 	}
 
 	log := &failureLog{logger: logger, table: o.table}
@@ -123,7 +120,7 @@ func newForwarder(
 		broker:           broker,
 		logger:           logger,
 		waker:            newCommitWaker(),
-		databaseFailures: failureTracker{log: log, text: databaseText},
+		databaseFailures: failureTracker{log: log, text: databaseFailureText},
 		brokerFailures:   failureTracker{log: log, text: brokerText},
 		publishGrace:     publishGrace,
 		nextTxPollAt:     time.Now().Add(txPollInterval),
@@ -143,7 +140,8 @@ func (f *forwarder) forward(ctx context.Context) {
 }
 
 // peek updates tableState with a single query, which is much cheaper than a transaction. If the
-// state is tableUnknown afterwards, the caller has to poll in a transaction.
+// state is tableUnknown afterwards, the caller has to poll in a transaction. That happens if the
+// state was already unknown, a poll in a transaction is due, or the query fails.
 func (f *forwarder) peek(ctx context.Context) {
 	if time.Now().After(f.nextTxPollAt) {
 		f.tableState = tableUnknown

@@ -26,8 +26,8 @@ const (
 // contents, so it can reach the other keys even behind a blocked key's large backlog. Repeated
 // scans keep it in sync with the table (see [tableScan]).
 //
-// At any time, each queue is either ready, delayed, or being published by a run. An index isn't
-// safe for concurrent use.
+// At any time, each queue is either ready, delayed, or being published by a goroutine called a
+// [run], of which there are at most [maxRuns]. An index isn't safe for concurrent use.
 type index struct {
 	// queues is keyed by the hash of the ordering key. A collision is harmless, since it only makes
 	// two keys share a queue.

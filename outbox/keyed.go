@@ -85,6 +85,8 @@ func (f *keyedForwarder) loop(ctx context.Context) {
 		f.collectRuns()
 
 		if f.shouldYield() {
+			// Give the runs time to finish, then stay away long enough for another instance to take
+			// the lease.
 			f.waitForRuns(graceCtx, f.lastRunStart().Add(maxRunTime))
 			f.deletePublishedAndRelease(graceCtx)
 			wait.Sleep(ctx, yieldInterval)
@@ -118,6 +120,7 @@ func (f *keyedForwarder) loop(ctx context.Context) {
 
 // pollAndStartRuns polls the table and, if this instance has the lease, starts new runs and indexes
 // new messages. It returns the delay before the next poll.
+// Messages that are in flight when ctx is canceled may continue until graceCtx is.
 func (f *keyedForwarder) pollAndStartRuns(ctx, graceCtx context.Context) (time.Duration, error) {
 	pollCtx, cancel := withPollGrace(ctx)
 	defer cancel()

@@ -7,7 +7,8 @@ import (
 )
 
 // updateLease tries to take or renew the lease if messages are waiting, and reports whether that
-// succeeded. Otherwise, it releases whatever is left of this instance's lease.
+// succeeded. If the table is empty or another instance has taken over, it releases any lease left
+// from an earlier poll.
 func (f *keyedForwarder) updateLease(ctx context.Context, conn *sql.Conn) (bool, error) {
 	if f.tableState == tableHasMessages {
 		acquired, err := f.outbox.dialect.holdLease(ctx, conn, f.owner)
@@ -19,7 +20,8 @@ func (f *keyedForwarder) updateLease(ctx context.Context, conn *sql.Conn) (bool,
 		}
 	}
 
-	if f.hasLease() {
+	hadLease := f.hasLease()
+	if hadLease {
 		return false, f.outbox.dialect.releaseLease(ctx, conn, f.owner)
 	}
 	return false, nil

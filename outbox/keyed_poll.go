@@ -42,6 +42,8 @@ func (f *keyedForwarder) poll(ctx context.Context) (pollResult, error) {
 		plan.needsFirstOffset = f.tableState == tableUnknown
 	}
 
+	// Decide on the scan first. Promoted retries count as ready queues, and could make it look
+	// unnecessary.
 	plan.needsScanStep = f.index.needsScanStep()
 	f.index.promoteDueRetries()
 	plan.runs = f.planRuns()

@@ -20,6 +20,9 @@ import (
 // It formats values into its statements instead of passing them as arguments, because drivers
 // convert strings to the session's character set, which a handler may have changed. Every such
 // value is a number or is encoded as base64 or hex, so none needs escaping.
+//
+// Queries that return one row may still have a LIMIT, which overrides the session's
+// sql_select_limit.
 type mySQL struct {
 	// schema is the quoted name of the database, followed by a dot.
 	schema string
@@ -108,6 +111,7 @@ func asMySQLTx(tx any) (*sql.Tx, error) {
 
 // extraColumn holds SQL to append to an INSERT's column list and to each of its rows, including the
 // leading comma. The zero value adds nothing.
+// Only [vitess] needs such a column, for the shard key.
 type extraColumn struct {
 	nameSQL  string
 	valueSQL string
@@ -149,6 +153,8 @@ func (m mySQL) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
 	if err := m.releaseLease(ctx, tx, noOwner); err != nil {
 		return err
 	}
+
+	// No message has this ID, so nothing is deleted.
 	return execute(ctx, tx, m.expand("delete from {table} where id = 0"))
 }
 
@@ -171,6 +177,7 @@ func (m mySQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
 		return false, err
 	}
 
+	// Depending on the server, read_only is either a number or a word.
 	if readOnly != "0" && readOnly != "OFF" {
 		return false, errReplica
 	}
@@ -216,6 +223,9 @@ func (m mySQL) delete(ctx context.Context, q querier, published []rowID) error {
 	if err := execute(ctx, q, statement); err != nil {
 		return err
 	}
+
+	// A batch's lease is held under its first offset. This doesn't affect a lease held under an
+	// owner ID.
 	return m.releaseLease(ctx, q, published[0].offset)
 }
 

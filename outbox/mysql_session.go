@@ -13,9 +13,13 @@ const (
 	//   - A short wait_timeout frees the locks of an instance whose host has disappeared.
 	//   - sql_safe_updates is off, or MariaDB would reject the join in [mySQL.delete].
 	//   - timestamp is reset, since a fixed value would freeze the lease's clock.
-	mySQLOverrideSettings = `set @idempotency_lock_wait = @@lock_wait_timeout, ` +
-		`@idempotency_wait = @@wait_timeout, @idempotency_safe = @@sql_safe_updates,
+	mySQLOverrideSettings = mySQLSaveSettings + `,
 			lock_wait_timeout = 5, wait_timeout = 10, sql_safe_updates = 0, timestamp = default`
+
+	// mySQLSaveSettings copies the settings into user variables.
+	mySQLSaveSettings = "set @idempotency_lock_wait = @@lock_wait_timeout, " +
+		"@idempotency_wait = @@wait_timeout, " +
+		"@idempotency_safe = @@sql_safe_updates"
 
 	// mySQLRestoreSettings restores the saved settings for the next handler that uses the
 	// connection.

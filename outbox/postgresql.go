@@ -36,12 +36,20 @@ func migratePostgreSQL(ctx context.Context, db *sql.DB, cfg config) error {
 // pgInspectQuery returns the database's name, the payload column's type, and whether the role may
 // update some columns but not the one that holds the lease. It finds the table ($1) through the
 // catalog, because a cast to regclass would need privileges.
-const pgInspectQuery = `select current_database(), ` +
-	`coalesce(max(atttypid::regtype::text) filter (where attname = 'payload'), 'bytea'),
-		bool_or(attname = 'metadata' and has_any_column_privilege(attrelid, 'update') ` +
-	`and not has_column_privilege(attrelid, attnum, 'update'))
+// parse_ident splits $1 into the schema and the table's own name.
+const pgInspectQuery = `select current_database(), ` + pgPayloadType + `,
+		` + pgCannotLease + `
 	from pg_attribute join pg_class c on c.oid = attrelid join pg_namespace n on n.oid = relnamespace
 	where nspname = (parse_ident($1))[1]::name and relname = (parse_ident($1))[2]::name`
+
+// These expressions aggregate over the table's columns in pg_attribute.
+const (
+	pgPayloadType = `coalesce(max(atttypid::regtype::text) filter (where attname = 'payload'), 'bytea')`
+
+	pgCannotLease = `bool_or(attname = 'metadata' ` +
+		`and has_any_column_privilege(attrelid, 'update') ` +
+		`and not has_column_privilege(attrelid, attnum, 'update'))`
+)
 
 func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
 	schema, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), cfg.schema, cfg.migrationSet)
@@ -71,8 +79,9 @@ func (p postgreSQL) tableName() string {
 	return p.table
 }
 
-// pgLocationColumns selects a [location]. It identifies the server by its start time, because
-// copies of a server share their system identifier, and some providers hide it.
+// pgLocationColumns selects a [location]. It identifies the server by its start time in
+// microseconds, because copies of a server share their system identifier, and some providers hide
+// it.
 const pgLocationColumns = "(extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, " +
 	"current_database()::text"
 
@@ -82,6 +91,9 @@ const pgLocationColumns = "(extract(epoch from pg_postmaster_start_time()) * 100
 // In any other database, the query stores the messages only if that table's sequence has been used.
 // The dry run in [New] always advances the sequence, so an unused one means that nobody has opened
 // an outbox there, and nothing would forward the messages.
+//
+// The columns are those of watermill-sql's table. The whole message goes in payload, metadata is
+// used for the lease, and uuid and transaction_id go into the stamp of the [rowID].
 const pgInsertQuery = `insert into {table} (uuid, payload, metadata, transaction_id)
 	select gen_random_uuid(), payload, '{}', pg_current_xact_id() from (values %s) message (payload)
 	where (select case when current_database() = $1::text then true
@@ -206,7 +218,8 @@ func (p postgreSQL) delete(ctx context.Context, q querier, published []rowID) er
 	}
 
 	// The lease is normally deleted along with the batch's first row. If a row was already gone, an
-	// operator may have discarded it, which moves the lease to a later row.
+	// operator may have discarded it, which moves the lease to a later row. A ttl of zero releases
+	// it there.
 	if deleted < int64(len(published)) {
 		return p.setMovedLease(ctx, q, published[0].offset, 0)
 	}

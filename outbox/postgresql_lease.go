@@ -9,6 +9,8 @@ import (
 // On PostgreSQL, the lease has no table of its own. It's a JSON object in the metadata column of
 // whichever message was first when the lease was taken. A late commit can put another message in
 // front of that one, so the queries search the first maxBatchMessages rows for the lease.
+//
+// In a query, [postgreSQL.expand] replaces {newLease} and {isLeased} with these expressions.
 const (
 	// pgNewLease is the metadata for a lease that expires in $1 seconds.
 	pgNewLease = `json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)`
@@ -29,17 +31,24 @@ const (
 // pgTakeBatchQuery takes the lease for $1 seconds and returns a batch of up to $2 messages and $3
 // bytes, unless another instance has the lease. If several rows share the first offset, they all
 // get the lease, so "limit 1" is needed to keep the join from duplicating messages.
-const pgTakeBatchQuery = `with next as (
-		select "offset", {stamp} as stamp, payload, {isLeased} as is_leased, ` +
-	`sum({payloadSize}) over (order by "offset") as size
-		from (select * from {table} order by "offset" limit $2) first
-	), lease as (
-		update {table} set metadata = {newLease}
-		where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not {isLeased}
-		returning "offset"
+const pgTakeBatchQuery = `with next as (` + pgBatchCandidates + `
+	), lease as (` + pgLeaseFirstCandidate + `
 	)
 	select next."offset", next.stamp, next.payload from next, (select "offset" from lease limit 1) lease
 	where next.size <= $3 or next."offset" = lease."offset" order by next."offset"`
+
+// pgBatchCandidates selects the first $2 messages, with a running total of their sizes.
+const pgBatchCandidates = `
+		select "offset", {stamp} as stamp, payload, {isLeased} as is_leased, ` +
+	`sum({payloadSize}) over (order by "offset") as size
+		from (select * from {table} order by "offset" limit $2) first`
+
+// pgLeaseFirstCandidate puts the lease on the first candidate. If any candidate is already leased,
+// HAVING leaves the subquery without a row, so nothing is updated and the batch is empty.
+const pgLeaseFirstCandidate = `
+		update {table} set metadata = {newLease}
+		where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not {isLeased}
+		returning "offset"`
 
 func pgTakeBatchArgs() []any {
 	return []any{leaseDuration.Seconds(), maxBatchMessages, maxBatchBytes}
@@ -83,6 +92,7 @@ func (p postgreSQL) setMovedLease(ctx context.Context, q querier, firstOffset in
 // holdLease puts the lease on the first message, where takeBatch will see it. Messages that used to
 // be first keep their copy of the lease until it's released or they're deleted.
 func (p postgreSQL) holdLease(ctx context.Context, q querier, owner int64) (bool, error) {
+	// The query updates nothing if any of the first $2 messages is leased to someone other than $3.
 	const query = `with next as (select "offset", metadata from {table} order by "offset" limit $2)
 	update {table} set metadata = ({newLease}::jsonb || jsonb_build_object('owner', $3::text))::json
 	where "offset" = (select min("offset") from next ` +

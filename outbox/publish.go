@@ -41,11 +41,11 @@ func (o *Outbox) Close() error {
 // middleware.
 func (o *Outbox) storeAndReport(ctx context.Context, findTx txFinder, topic string, messages []*message.Message) error {
 	handler := handlerctx.From(ctx)
-	ctx, joinedEventTx := handlertx.WatchJoining(ctx)
+	ctx, hasJoinedEventTx := handlertx.WatchJoining(ctx)
 
 	if err := o.store(ctx, findTx, topic, messages); err != nil {
 		err = fmt.Errorf("outbox: publish to topic %q: %w", topic, err)
-		reportStoreError(ctx, handler, joinedEventTx(), err)
+		reportStoreError(ctx, handler, hasJoinedEventTx(), err)
 		return err
 	}
 
@@ -120,6 +120,7 @@ func (o *Outbox) insert(ctx context.Context, tx any, envelopes [][]byte) error {
 // Normally, the attempt is rolled back. Where a retry would be useless or harmful, the middleware
 // logs the error instead. joinedEventTx says whether any statement ran in the event's transaction,
 // as it does if the transaction given to InTx is a savepoint.
+// handler is nil outside a handler, which its methods allow.
 func reportStoreError(ctx context.Context, handler *handlerctx.Context, joinedEventTx bool, err error) {
 	if handler == nil && errors.Is(err, errNoTx) {
 		// The caller may still be a handler, one that forgot to set the message's context.

@@ -154,6 +154,7 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	ctx := handlertx.OutsideSavepoints(transactional[0].Context())
 
 	if isDeadLetterAfterHandler(ctx, transactional[0]) {
+		// Don't report a failure to the middleware, since there's no attempt left to roll back.
 		err := p.outbox.store(ctx, innermostTx, topic, transactional)
 		if err != nil {
 			// The leftover transaction is unusable, but the dead letter still has to go out.

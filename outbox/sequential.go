@@ -91,7 +91,8 @@ func (f *sequentialForwarder) poll(ctx context.Context) ([]storedMessage, error)
 
 	f.peek(ctx)
 	if f.tableState == tableEmpty {
-		f.recordProgress(sql.NullInt64{})
+		var noFirstOffset sql.NullInt64
+		f.recordProgress(noFirstOffset)
 		return nil, nil
 	}
 
@@ -102,7 +103,9 @@ func (f *sequentialForwarder) poll(ctx context.Context) ([]storedMessage, error)
 }
 
 // needsFirstOffset reports whether a poll has to query the first offset. In normal operation, the
-// peek replaces that query, so peeking doesn't add to the cost of a batch.
+// peek replaces that query, so peeking doesn't add to the cost of a batch. The offset is needed if
+// the peek had no result, and to tell whether other instances are making progress, a failed message
+// is gone, or a drain is complete.
 func (f *sequentialForwarder) needsFirstOffset() bool {
 	return f.tableState == tableUnknown || f.isPublisherUnhealthy() || f.brokerFailures.isFailing() || f.isDraining()
 }

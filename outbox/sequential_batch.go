@@ -69,6 +69,8 @@ func (f *sequentialForwarder) publishMessage(ctx context.Context, lease *batchLe
 		return err
 	}
 
+	// When graceCtx ends, this function stops waiting. Canceling msgCtx only asks the publisher to
+	// give up.
 	graceCtx, cancel := wait.Outlast(ctx, ctx.Done(), f.publishGrace)
 	defer cancel()
 	msgCtx, cancelMessage := context.WithCancel(graceCtx)
@@ -97,6 +99,7 @@ func (f *sequentialForwarder) publishMessage(ctx context.Context, lease *batchLe
 				cancelMessage()
 			}
 
+			// The tracker logs this only once failures have lasted for logAfter.
 			hungErr := wrapPublishError(topic, msg, errPublisherHung)
 			f.brokerFailures.record(messageError{offset: stored.offset, err: hungErr})
 		}

@@ -31,11 +31,14 @@ func (o *Outbox) transact(ctx context.Context, fn func(conn *sql.Conn) error) er
 		return manager.transact(ctx, fn)
 	}
 
-	conn, err := conns.Acquire(ctx, nil, o.connect)
+	var noLimit conns.Limit
+	conn, err := conns.Acquire(ctx, noLimit, o.connect)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
+
+	// Make the connection time out if the server's host disappears.
 	drivers.Watch(conn)
 
 	if err := o.runAndCommit(ctx, conn, fn); err != nil {

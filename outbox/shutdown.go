@@ -43,7 +43,10 @@ const (
 	// drainSkipped means that forwarding isn't known to be safe.
 	drainSkipped drainStatus = iota
 
+	// drainIncomplete means that forwarding is safe, but hasn't finished.
 	drainIncomplete
+
+	// drainComplete means that the messages Shutdown was waiting for have left the table.
 	drainComplete
 )
 
@@ -87,6 +90,7 @@ func (p *Publisher) stopAndDrain() {
 		return
 	}
 
+	// A drain counts as incomplete until it has finished, so a timeout reports this status too.
 	status := drainSkipped
 	if p.safety.allowsDrain(start.ctx, start.router) {
 		status = drainIncomplete
@@ -142,7 +146,8 @@ func (p *Publisher) drain(ctx context.Context) drainStatus {
 		// The table is empty.
 		return drainComplete
 	case lastOffset < 0:
-		// A forwarder can only drain up to a positive offset.
+		// The outbox doesn't create such offsets, and a forwarder can only drain up to a positive
+		// one.
 		return drainIncomplete
 	}
 
@@ -200,4 +205,16 @@ func (p *Publisher) logRemaining(ctx context.Context, result drainResult) {
 		logger.Log(ctx, level, "idempotency: messages stay in the outbox until an instance forwards them",
 			"messages", result.remaining)
 	}
+}
+
+// withShutdownGrace returns a context that stays alive for shutdownGrace after ctx is canceled.
+func withShutdownGrace(ctx context.Context) (context.Context, context.CancelFunc) {
+	return wait.Outlast(ctx, ctx.Done(), shutdownGrace)
+}
+
+// withPollGrace returns a context that gives a running poll time to finish after ctx is canceled.
+// Interrupting the poll's COMMIT could leave a lease that nobody releases, which would block
+// Shutdown.
+func withPollGrace(ctx context.Context) (context.Context, context.CancelFunc) {
+	return wait.Outlast(ctx, ctx.Done(), cleanupTime)
 }

@@ -101,6 +101,7 @@ func (s *sqlite) locate(ctx context.Context, q querier) (location, error) {
 // checkWritable verifies that the table can be read and written, in a transaction from inReadTx. It
 // doesn't wait for the write lock, which a handler may hold for a long time.
 func (s *sqlite) checkWritable(ctx context.Context, conn *sql.Conn) error {
+	// No message has offset 0, so neither statement touches a row.
 	if _, err := s.load(ctx, conn, []int64{0}); err != nil {
 		return err
 	}
@@ -148,10 +149,13 @@ func (s *sqlite) delete(ctx context.Context, q querier, published []rowID) error
 		return err
 	}
 
+	// A batch's lease is held under its first offset. This doesn't affect a lease held under an
+	// owner ID.
 	return s.releaseLease(ctx, q, published[0].offset)
 }
 
 func (s *sqlite) backlog(ctx context.Context, q querier) (backlogStats, error) {
+	// julianday counts in days, which the query converts to seconds.
 	const query = "select count(*), coalesce((julianday('now') - julianday(min(created_at))) * 86400, 0) from {table}"
 
 	var stats backlogStats

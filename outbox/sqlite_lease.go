@@ -12,7 +12,7 @@ import (
 // finished.
 
 func (s *sqlite) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
-	isAvailable, err := s.lockIfLeaseAvailable(ctx, q, noOwner)
+	isAvailable, err := s.canTakeLease(ctx, q, noOwner)
 	if err != nil || !isAvailable {
 		return nil, err
 	}
@@ -38,7 +38,7 @@ func (s *sqlite) setLease(ctx context.Context, q querier, firstOffset int64, ttl
 }
 
 func (s *sqlite) holdLease(ctx context.Context, q querier, owner int64) (bool, error) {
-	isAvailable, err := s.lockIfLeaseAvailable(ctx, q, owner)
+	isAvailable, err := s.canTakeLease(ctx, q, owner)
 	if err != nil || !isAvailable {
 		return false, err
 	}
@@ -53,9 +53,10 @@ func (s *sqlite) releaseLease(ctx context.Context, q querier, holder int64) erro
 	return s.execWrite(ctx, q, "delete from {table}_lease where holder = ?", holder)
 }
 
-// lockIfLeaseAvailable reports whether nobody other than owner has the lease, and if so, requests
-// the write lock from [sqlite.transact]. An instance that's standing by never does more than read.
-func (s *sqlite) lockIfLeaseAvailable(ctx context.Context, q querier, owner int64) (bool, error) {
+// canTakeLease reports whether nobody other than owner has the lease. If that's so but q lacks the
+// write lock, it returns an error that makes [sqlite.transact] start over with the lock. An
+// instance that's standing by therefore never does more than read.
+func (s *sqlite) canTakeLease(ctx context.Context, q querier, owner int64) (bool, error) {
 	const query = "select max(held_until > {time 0}) from {table}_lease where holder <> ?"
 
 	// The result is NULL if there's no other holder, and false if that holder's lease has expired.

@@ -54,7 +54,8 @@ func (s *sqlite) peekConn(ctx context.Context) (*sql.Conn, error) {
 // inReadTx runs fn in a transaction that's always rolled back. It retries while a writer is
 // blocking readers, which happens without write-ahead logging.
 func (s *sqlite) inReadTx(ctx context.Context, fn func(conn *sql.Conn) error) error {
-	conn, err := conns.Acquire(ctx, nil, s.pool.Conn)
+	var noLimit conns.Limit
+	conn, err := conns.Acquire(ctx, noLimit, s.pool.Conn)
 	if err != nil {
 		return err
 	}

@@ -131,6 +131,7 @@ func (v vitess) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
 	var hasAutocommit bool
 	err := conn.QueryRowContext(ctx, v.expand("select min(id), @@autocommit from {table}")).Scan(&first, &hasAutocommit)
 
+	// Without autocommit, the query has begun a transaction. A failed query may have done so too.
 	if !hasAutocommit {
 		rollbackErr := execute(ctx, conn, "rollback")
 		err = errors.Join(err, rollbackErr)
@@ -174,7 +175,8 @@ func (v vitess) takeBatch(ctx context.Context, q querier) ([]storedMessage, erro
 }
 
 func (v vitess) load(ctx context.Context, q querier, offsets []int64) ([]storedMessage, error) {
-	// The OLAP workload streams the result, which may exceed a tablet's limit of 16 MB.
+	// The OLAP workload streams the result, which may exceed a tablet's limit of 16 MB. commit and
+	// rollback restore the setting.
 	if err := execute(ctx, q, "set workload = 'olap'"); err != nil {
 		return nil, err
 	}
@@ -193,6 +195,8 @@ func (v vitess) delete(ctx context.Context, q querier, published []rowID) error 
 		return err
 	}
 
+	// A batch's lease is held under its first offset. This doesn't affect a lease held under an
+	// owner ID.
 	return v.releaseLease(ctx, q, published[0].offset)
 }
 

@@ -8,16 +8,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 )
 
-const (
-	// maxWakeDebt is the most debt at which a commit still wakes the forwarder. It allows a burst
-	// of five commits, such as from a chain of handlers.
-	maxWakeDebt = 5 * pollInterval
-
-	// maxDebt caps the debt, so that wakeups resume once heavy traffic has paused for just over two
-	// seconds. Shorter gaps don't count as light traffic.
-	maxDebt = 3 * maxWakeDebt
-)
-
 // commitWaker wakes a forwarder as soon as a handler commits a message, ahead of the next poll.
 //
 // It does so only while commits are less frequent than polls, when each poll would find a single
@@ -35,6 +25,16 @@ type commitWaker struct {
 	debtPaidAt time.Time
 }
 
+const (
+	// wakeThreshold is the most debt at which a commit still wakes the forwarder. It allows a burst
+	// of five commits, such as from a chain of handlers.
+	wakeThreshold = 5 * pollInterval
+
+	// maxDebt caps the debt, so that wakeups resume once heavy traffic has paused for just over two
+	// seconds. Shorter gaps don't count as light traffic.
+	maxDebt = 3 * wakeThreshold
+)
+
 func newCommitWaker() *commitWaker {
 	return &commitWaker{wakeups: make(chan struct{}, 1)}
 }
@@ -48,7 +48,7 @@ func (w *commitWaker) Wake() {
 	debt := min(unpaid+pollInterval, maxDebt)
 	w.debtPaidAt = time.Now().Add(debt)
 
-	if debt <= maxWakeDebt {
+	if debt <= wakeThreshold {
 		notify(w.wakeups)
 	}
 }

@@ -32,6 +32,8 @@ func newBackend(ctx context.Context, host *parked.Host, opts []Option) (*backend
 	}
 
 	b := &backend{config: cfg, namesInUse: host.NamesInUse}
+
+	// Report invalid options together with an unsuitable store, so the user can fix both at once.
 	optionsErr := cfg.validate()
 
 	if isInMemory(host.Store) {
@@ -41,7 +43,6 @@ func newBackend(ctx context.Context, host *parked.Host, opts []Option) (*backend
 		return b, nil
 	}
 
-	// Report an unsuitable store and invalid options together, so the user can fix both at once.
 	b.table, err = findTable(host.Store)
 	if err != nil || optionsErr != nil {
 		return nil, errors.Join(err, optionsErr)

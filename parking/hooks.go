@@ -17,7 +17,7 @@ var _ parked.Hooks = (*messageHooks)(nil)
 
 // messageHooks implements [parked.Hooks] for one delivery, which is either a message from the
 // broker or the retry of a parked event. It holds what's needed to park the event, and records what
-// the middleware did so that a retry's worker can save the outcome.
+// the middleware did so that a retry's worker can save the outcome. The Park hook is in park.go.
 //
 // The middleware runs on another goroutine and may outlast the worker. So once the message is
 // delivered, only the atomic fields and those guarded by mu may change.
@@ -25,12 +25,6 @@ type messageHooks struct {
 	sub   *subscription
 	event parked.Event
 	notes parked.Notes
-
-	// retry is the event as it was leased, or nil if the message comes from the broker.
-	retry *parked.Leased
-
-	// isProbe reports whether the retry is a probe, which an open [Breaker] lets through.
-	isProbe bool
 
 	// keyStreak is how many consecutive messages from the broker have had this ordering key.
 	keyStreak int
@@ -41,20 +35,26 @@ type messageHooks struct {
 	// ended is closed when the middleware first returns.
 	ended chan struct{}
 
-	// savedEventID is nil unless this retry has changed the event ID in its row.
-	savedEventID atomic.Pointer[string]
-
 	// hasYielded is set once the message has given retries a chance to catch up.
 	hasYielded atomic.Bool
+
+	// unsavedVerdict is the most recent verdict that Park failed to save.
+	unsavedVerdict atomic.Pointer[parked.Verdict]
+
+	// retry is the event as it was leased, or nil if the message comes from the broker.
+	retry *parked.Leased
+
+	// isProbe reports whether the retry is a probe, which an open [Breaker] lets through.
+	isProbe bool
+
+	// savedEventID is nil unless this retry has changed the event ID in its row.
+	savedEventID atomic.Pointer[string]
 
 	// wasPoolFull reports whether a retry's latest attempt had to wait for a connection.
 	wasPoolFull atomic.Bool
 
 	// missedPermit reports whether a retry's latest attempt was canceled in AwaitPermit.
 	missedPermit atomic.Bool
-
-	// unsavedVerdict is the most recent verdict that Park failed to save.
-	unsavedVerdict atomic.Pointer[parked.Verdict]
 
 	// mu guards the fields below, and the closing of begun and ended.
 	mu sync.Mutex

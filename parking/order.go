@@ -10,10 +10,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// emptyKeyPlaceholder is stored instead of an empty ordering key, which the table would take to
-// mean that order doesn't matter.
-const emptyKeyPlaceholder = "(no key)"
-
 // orderingKey returns a message's ordering key, or "" if it has none. record is nil unless the
 // message is from Kafka.
 func (s *subscription) orderingKey(msg *message.Message, record *parked.KafkaRecord) string {

@@ -23,24 +23,25 @@ func checkOrphanedEvents(ctx context.Context, table parked.Table, subscriberID s
 		return err
 	}
 
-	// Old instances may park more events under the old name during the rollout. That mustn't keep
-	// later instances from starting, so the poller logs those events instead.
+	// The handler's own events only block its first start, because old instances may park more
+	// events under the old name during the rollout. That mustn't keep later instances from
+	// starting, so the poller logs those events instead.
 	isFirstStart := !slices.ContainsFunc(names, func(name parked.Name) bool {
 		return name.Name == subscriberID
 	})
 
-	for _, name := range names {
-		hasEvents := name.SubscriberID != ""
-		if !hasEvents || name.SubscriberID == name.Name {
+	for _, existing := range names {
+		hasEvents := existing.SubscriberID != ""
+		if !hasEvents || existing.SubscriberID == existing.Name {
 			continue
 		}
 
-		takesOthersEvents := name.Name == subscriberID
-		leavesOwnEvents := name.SubscriberID == subscriberID && isFirstStart
+		takesOthersEvents := existing.Name == subscriberID
+		leavesOwnEvents := existing.SubscriberID == subscriberID && isFirstStart
 		if takesOthersEvents || leavesOwnEvents {
 			return fmt.Errorf("subscriber ID %q has parked events under the name %q; "+
 				"keep Lot.Subscriber until they are processed or discarded, "+
-				"and then use parking.Wrap with subscriber ID %[1]q", name.SubscriberID, name.Name)
+				"and then use parking.Wrap with subscriber ID %[1]q", existing.SubscriberID, existing.Name)
 		}
 	}
 

@@ -69,7 +69,7 @@ func (s *subscription) saveOutcome(
 	defer cancel()
 
 	if outcome.succeeded() {
-		var nextLease time.Duration
+		var nextLease time.Duration // If this stays zero, Finish leaves the next event unleased.
 		if mode == retryAndContinue && !outcome.isShuttingDown && !s.pause.IsPaused() {
 			nextLease = leaseDuration
 		}
@@ -79,6 +79,7 @@ func (s *subscription) saveOutcome(
 	// An interruption isn't the event's fault, so end the lease without using up a retry. If the
 	// middleware was added without Install, an outer timeout can interrupt the wait for a permit.
 	if outcome.isShuttingDown || hooks.missedPermit.Load() {
+		// SetLease only needs the row's ID, so it doesn't matter if the event ID has changed.
 		return nil, s.table.SetLease(queryCtx, *hooks.retry, 0)
 	}
 
@@ -92,6 +93,7 @@ func (h *messageHooks) parkIncompleteRetry(ctx context.Context, isAcked bool) er
 
 	switch {
 	case isCrashLooping(h.retry):
+		// The event wasn't delivered at all, since it might crash the process again.
 		verdict.State = parked.Stuck
 		verdict.Err = errCrashLoop
 

@@ -112,6 +112,34 @@ func (h *messageHooks) newFailure(verdict parked.Verdict) parked.Failure {
 	return failure
 }
 
+// save inserts the event into the table, or updates its row if this delivery is a retry.
+func (h *messageHooks) save(ctx context.Context, verdict parked.Verdict, failure parked.Failure) error {
+	if h.retry != nil {
+		return h.sub.table.Reschedule(ctx, h.currentRow(), failure)
+	}
+
+	// The notes hold what a retry needs to rebuild the message's context.
+	notes, err := json.Marshal(h.notes)
+	if err != nil {
+		return err
+	}
+
+	row := h.event
+	row.SubscriberID = verdict.SubscriberID
+	row.EventID = verdict.EventID
+	row.Fingerprint = verdict.Fingerprint
+	row.Context = notes
+
+	return h.sub.table.Park(ctx, row, failure, h.sub.limits)
+}
+
+func (h *messageHooks) markParked(state parked.State) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	h.status.parkedAs = state
+}
+
 // backoff returns the delay after the given number of failures. Jitter spreads out events that
 // failed at the same time.
 func (c *config) backoff(failures int) time.Duration {
@@ -132,31 +160,4 @@ func (c *config) retryLimit(verdict parked.Verdict) int {
 		return max(c.retries, minUnclearRetries)
 	}
 	return c.retries
-}
-
-// save inserts the event into the table, or updates its row if this delivery is a retry.
-func (h *messageHooks) save(ctx context.Context, verdict parked.Verdict, failure parked.Failure) error {
-	if h.retry != nil {
-		return h.sub.table.Reschedule(ctx, h.currentRow(), failure)
-	}
-
-	notes, err := json.Marshal(h.notes)
-	if err != nil {
-		return err
-	}
-
-	row := h.event
-	row.SubscriberID = verdict.SubscriberID
-	row.EventID = verdict.EventID
-	row.Fingerprint = verdict.Fingerprint
-	row.Context = notes
-
-	return h.sub.table.Park(ctx, row, failure, h.sub.limits)
-}
-
-func (h *messageHooks) markParked(state parked.State) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-
-	h.status.parkedAs = state
 }

@@ -219,9 +219,12 @@ func (l *poolLimiter) grantLocked() {
 		for share.waiting > 0 && l.canGrantLocked(share) {
 			share.waiting--
 			share.inUse++
+
+			// This can't block, since the channel has room for all of the limiter's connections.
 			share.granted <- struct{}{}
 		}
 
+		// A worker that neither has a connection nor is waiting for one is between two events.
 		share.reserved = 0
 		if time.Since(share.releasedAt) < reservationPeriod {
 			activeWorkers := min(share.workers-share.waiting, l.size)
@@ -232,7 +235,8 @@ func (l *poolLimiter) grantLocked() {
 
 // canGrantLocked reports whether share may have another connection.
 func (l *poolLimiter) canGrantLocked(share *poolShare) bool {
-	if !l.hasRoomLocked(share, l.size, nil) {
+	var wholePool *capacity
+	if !l.hasRoomLocked(share, l.size, wholePool) {
 		return false
 	}
 
@@ -256,6 +260,8 @@ func (l *poolLimiter) hasRoomLocked(share *poolShare, limit int, scope *capacity
 		}
 
 		free -= other.inUse
+
+		// A reservation only holds against heavier users.
 		if other.usage < share.usage {
 			reservedByOthers += other.reserved
 		}

@@ -28,7 +28,8 @@ const (
 //
 // A prober is only used by its [scheduler]'s goroutine.
 type prober struct {
-	// state is the state of the events to probe, either Unavailable or Retrying.
+	// state is the state of the events to probe, which is Unavailable when probing for the end of
+	// an outage, and Retrying when probing for a fix in a new release.
 	state parked.State
 
 	// cutoff restricts a prober of Retrying events to those that last failed before this time.
@@ -63,71 +64,6 @@ type probeResult struct {
 
 	// parkedAs is the event's new state. It's empty unless the event was parked again.
 	parkedAs parked.State
-}
-
-// startProbes leases events and starts their workers, until it runs out of events, uses up the
-// prober's budget or reaches the worker limit.
-func (s *scheduler) startProbes(ctx context.Context, p *prober) {
-	queryCtx, cancel := context.WithTimeout(ctx, statementTimeout)
-	defer cancel()
-
-	for {
-		limit := min(p.budget, s.leaseLimit())
-		if limit <= 0 {
-			return
-		}
-
-		events, err := p.lease(queryCtx, s.sub, limit)
-		if err != nil {
-			p.postpone()
-			s.sub.log.tableError(ctx, err)
-			return
-		}
-		if len(events) == 0 {
-			p.markExhausted()
-			return
-		}
-
-		for _, leased := range events {
-			s.startProbe(ctx, p, &leased)
-		}
-	}
-}
-
-// startProbe starts a worker that retries a single event.
-func (s *scheduler) startProbe(ctx context.Context, p *prober, leased *parked.Leased) {
-	p.recordStart()
-	s.countWorker(leased)
-
-	// The cursor may move while the probe runs.
-	afterGroup := p.afterGroup
-
-	go func() {
-		result := s.sub.retry(ctx, leased, retryAsProbe)
-		s.results <- workerResult{
-			leased: leased,
-			probe:  &probeResult{prober: p, afterGroup: afterGroup, parkedAs: result.parkedAs},
-		}
-	}()
-}
-
-// finishProbe stays with the event's error group if the probe got through, and moves on to the next
-// group otherwise.
-func (s *scheduler) finishProbe(leased *parked.Leased, result *probeResult) {
-	p := result.prober
-
-	isStillFailing := result.parkedAs == p.state || result.parkedAs == parked.Unavailable
-	if !isStillFailing {
-		p.recordSuccess(result.afterGroup)
-		return
-	}
-
-	p.recordFailure(leased.Group)
-
-	// A handler that gets one message at a time mustn't spend all its time on probes that time out.
-	if s.sub.concurrency() == 1 {
-		p.coolDown()
-	}
 }
 
 // lease leases up to limit events from the next error group.
@@ -200,4 +136,70 @@ func (p *prober) markExhausted() {
 func (p *prober) restart() {
 	p.cutoff = time.Now()
 	p.isExhausted = false
+}
+
+// startProbes leases events and starts their workers, until it runs out of events, uses up the
+// prober's budget or reaches the worker limit.
+func (s *scheduler) startProbes(ctx context.Context, p *prober) {
+	queryCtx, cancel := context.WithTimeout(ctx, statementTimeout)
+	defer cancel()
+
+	for {
+		limit := min(p.budget, s.leaseLimit())
+		if limit <= 0 {
+			return
+		}
+
+		events, err := p.lease(queryCtx, s.sub, limit)
+		if err != nil {
+			p.postpone()
+			s.sub.log.tableError(ctx, err)
+			return
+		}
+		if len(events) == 0 {
+			p.markExhausted()
+			return
+		}
+
+		for _, leased := range events {
+			s.startProbe(ctx, p, &leased)
+		}
+	}
+}
+
+// startProbe starts a worker that retries a single event.
+func (s *scheduler) startProbe(ctx context.Context, p *prober, leased *parked.Leased) {
+	p.recordStart()
+	s.countWorker(leased)
+
+	// The cursor may move while the probe runs.
+	afterGroup := p.afterGroup
+
+	go func() {
+		result := s.sub.retry(ctx, leased, retryAsProbe)
+		s.results <- workerResult{
+			leased: leased,
+			probe:  &probeResult{prober: p, afterGroup: afterGroup, parkedAs: result.parkedAs},
+		}
+	}()
+}
+
+// finishProbe stays with the event's error group if the probe got through, and moves on to the next
+// group otherwise.
+func (s *scheduler) finishProbe(leased *parked.Leased, result *probeResult) {
+	p := result.prober
+
+	// A probe has failed if the event is back in the state it came from, or has run into an outage.
+	isStillFailing := result.parkedAs == p.state || result.parkedAs == parked.Unavailable
+	if !isStillFailing {
+		p.recordSuccess(result.afterGroup)
+		return
+	}
+
+	p.recordFailure(leased.Group)
+
+	// A handler that gets one message at a time mustn't spend all its time on probes that time out.
+	if s.sub.concurrency() == 1 {
+		p.coolDown()
+	}
 }

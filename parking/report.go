@@ -32,6 +32,7 @@ var parkedLines = map[parked.State]string{
 // logParked logs an event that has just been parked. Parked events don't show up as consumer lag,
 // so the log may be the only sign of them. That's why an event's first and last failures are logged
 // as errors.
+// Failures in between, and any beyond maxErrorsPerMinute, are logged at Info level.
 func (h *messageHooks) logParked(verdict parked.Verdict, failure parked.Failure) {
 	if failure.State == parked.Behind {
 		h.logCoarseOrderingKey()
@@ -46,6 +47,7 @@ func (h *messageHooks) logParked(verdict parked.Verdict, failure parked.Failure)
 
 	isFirst := h.isFirstFailure(failure.State)
 	if !isFirst && failure.State == parked.Unavailable {
+		// Probes keep failing throughout an outage, so they share one throttled line.
 		const line = "parking: events wait for an unavailable service; they go on when a probe succeeds"
 		h.sub.log.throttledError(line, verdict.Err)
 		return

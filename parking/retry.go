@@ -63,6 +63,7 @@ func (s *subscription) retry(ctx context.Context, leased *parked.Leased, mode re
 	graceCtx, cancel := wait.Outlast(ctx, ctx.Done(), limits.ShutdownWait)
 	defer cancel()
 
+	// An event in a crash loop goes straight to saveOutcome, which parks it as stuck.
 	isAcked := false
 	if !isCrashLooping(leased) {
 		isAcked = s.deliver(ctx, graceCtx, hooks)
@@ -80,6 +81,7 @@ func (s *subscription) retry(ctx context.Context, leased *parked.Leased, mode re
 		s.log.tableError(graceCtx, err)
 	}
 
+	// Read the status again, since saveOutcome may have parked the event.
 	return retryResult{parkedAs: hooks.currentStatus().parkedAs, next: next}
 }
 

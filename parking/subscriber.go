@@ -16,38 +16,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-var errNoHost = errors.New("the idempotency middleware does not protect its handler; " +
-	"call Install on the router before Run, " +
-	"and if you wrap this subscriber, keep it in a field of type message.Subscriber")
-
-// Subscriber enables parking for one handler, like [Wrap], and also sets that handler's subscriber
-// ID. The handler must be protected with Install.
-//
-// If the setup is invalid, router.Run returns an error wrapping [idempotency.ErrSetup]. That
-// includes a subscriberID that conflicts with the middleware's options, and a new subscriberID for
-// a handler that already has claims under its default ID or parked events in a [Lot].
-//
-// Deprecated: Use [Wrap]. Keep the same subscriber ID, or old events will be treated as new and
-// parked events won't be retried. If the middleware's options don't already give the handler that
-// ID, assign it with [idempotency.WithSubscriberIDs]; unless you also set a subscriber prefix, the
-// map must list every protected handler. Old and new instances can then run side by side.
-func Subscriber(subscriberID string, sub message.Subscriber, opts ...Option) message.Subscriber {
-	tag := parked.NewTag(subscriberID)
-
-	openBackend := func(ctx context.Context) (*backend, error) {
-		host, err := parked.FindHost(ctx, tag)
-		if err != nil {
-			return nil, err
-		}
-		if host == nil {
-			return nil, errNoHost
-		}
-		return newHandlerBackend(ctx, host, subscriberID, opts)
-	}
-
-	return &subscriber{name: subscriberID, inner: sub, tag: tag, openBackend: openBackend}
-}
-
 // subscriber adds parking to the broker's subscriber for one handler. It validates the setup, and
 // leaves the rest to a [subscription].
 type subscriber struct {
@@ -163,6 +131,8 @@ func (s *subscriber) startSubscription(ctx context.Context, b *backend, topic st
 		source = passthrough{sub: sub}
 	}
 
+	// Log any broker settings that can lose events. The new context identifies the handler to
+	// nested wrappers, which run the same check.
 	handler := settings.Handler{Name: s.name, SubscriberID: s.name, Logger: b.logger}
 	ctx = settings.Check(ctx, handler, s.inner, topic)
 
@@ -192,4 +162,36 @@ func (s *subscriber) setupError(err error) error {
 
 func (s *subscriber) nameIsSubscriberID() bool {
 	return s.tag != parked.Tag{}
+}
+
+var errNoHost = errors.New("the idempotency middleware does not protect its handler; " +
+	"call Install on the router before Run, " +
+	"and if you wrap this subscriber, keep it in a field of type message.Subscriber")
+
+// Subscriber enables parking for one handler, like [Wrap], and also sets that handler's subscriber
+// ID. The handler must be protected with Install.
+//
+// If the setup is invalid, router.Run returns an error wrapping [idempotency.ErrSetup]. That
+// includes a subscriberID that conflicts with the middleware's options, and a new subscriberID for
+// a handler that already has claims under its default ID or parked events in a [Lot].
+//
+// Deprecated: Use [Wrap]. Keep the same subscriber ID, or old events will be treated as new and
+// parked events won't be retried. If the middleware's options don't already give the handler that
+// ID, assign it with [idempotency.WithSubscriberIDs]; unless you also set a subscriber prefix, the
+// map must list every protected handler. Old and new instances can then run side by side.
+func Subscriber(subscriberID string, sub message.Subscriber, opts ...Option) message.Subscriber {
+	tag := parked.NewTag(subscriberID)
+
+	openBackend := func(ctx context.Context) (*backend, error) {
+		host, err := parked.FindHost(ctx, tag)
+		if err != nil {
+			return nil, err
+		}
+		if host == nil {
+			return nil, errNoHost
+		}
+		return newHandlerBackend(ctx, host, subscriberID, opts)
+	}
+
+	return &subscriber{name: subscriberID, inner: sub, tag: tag, openBackend: openBackend}
 }

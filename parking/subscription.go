@@ -18,6 +18,10 @@ import (
 // firstHeartbeatTimeout limits how long a busy table can delay a handler's startup.
 const firstHeartbeatTimeout = defaultPollInterval
 
+// emptyKeyPlaceholder is stored instead of an empty ordering key, which the table would take to
+// mean that order doesn't matter.
+const emptyKeyPlaceholder = "(no key)"
+
 // subscription merges the broker's messages with the retries of one handler's parked events, and
 // delivers both to the router on a single channel. It's the center of the package:
 //

@@ -66,6 +66,7 @@ func (w *wrapped) Subscribe(ctx context.Context, topic string) (<-chan *message.
 
 // findSubscribingHost returns the host of the handler that's subscribing with ctx.
 func findSubscribingHost(ctx context.Context, topic string) (*parked.Host, error) {
+	// The zero tag selects whichever handler is subscribing.
 	host, err := parked.FindHost(ctx, parked.Tag{})
 	if err != nil {
 		return nil, err
@@ -80,6 +81,8 @@ func findSubscribingHost(ctx context.Context, topic string) (*parked.Host, error
 
 // subscribeWithoutParking gives an unprotected handler the broker's messages as they are.
 func (w *wrapped) subscribeWithoutParking(ctx context.Context, topic string) (<-chan *message.Message, error) {
+	// Install can't see the broker's settings through this wrapper, so check them here. The empty
+	// Handler defers to the one that Install has put in ctx.
 	ctx = settings.Check(ctx, settings.Handler{}, w.inner, topic)
 	return w.inner.Subscribe(ctx, topic)
 }

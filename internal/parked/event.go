@@ -43,7 +43,8 @@ type Event struct {
 	Topic       string
 	Message     *message.Message
 
-	// Context holds the [Notes], encoded as JSON.
+	// Context holds the [Notes], encoded as JSON. They include the values that a retry restores in
+	// the message's context.
 	Context []byte
 }
 

@@ -11,6 +11,7 @@ import (
 const groupIDBytes = 8
 
 // variablePart matches the parts of an error text that vary between errors of the same kind.
+// The lengths 22 and 26 are those of a short UUID and a ULID.
 var variablePart = regexp.MustCompile(
 	`[\w.+-]+@[\w.-]+` + // email addresses
 		`|[\w-]*\d[\wµ-]*(?:[.:]\d[\wµ-]*)*` + // words that contain a digit

@@ -62,6 +62,8 @@ type HostFinder = func(tag Tag) (*Host, error)
 
 // WithHost returns a context for Subscribe in which [FindHost] uses find, until stop is called. A
 // router can have several middlewares, so any finder that's already in ctx serves as a fallback.
+//
+// Call stop when Subscribe returns, since the context can live on in the subscription's messages.
 func WithHost(ctx context.Context, find HostFinder) (_ context.Context, stop func()) {
 	var isStopped atomic.Bool
 
@@ -97,7 +99,7 @@ func findWithFallback(ctx context.Context, find HostFinder, tag Tag) (*Host, err
 	}
 
 	isProtected := host != nil && !host.IsLeftOut
-	if isProtected || ctx.Value(hostKey{}) == nil {
+	if isProtected || !hasFinder(ctx) {
 		return host, nil
 	}
 
@@ -112,4 +114,8 @@ func findWithFallback(ctx context.Context, find HostFinder, tag Tag) (*Host, err
 		return nil, nil
 	}
 	return fallback, nil
+}
+
+func hasFinder(ctx context.Context) bool {
+	return ctx.Value(hostKey{}) != nil
 }

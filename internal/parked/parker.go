@@ -27,7 +27,8 @@ var (
 // remembers how far the latest attempt got.
 //
 // Each attempt calls NewAttempt, AwaitPermit, WithGate (or NewGate in a batch) and Admit. A
-// delivery that fails then calls Park, and every delivery finishes with End.
+// delivery that fails then calls Park, and every delivery finishes with EndProcessed or
+// EndUnprocessed.
 //
 // The zero value is for a subscriber without parking. Its methods do nothing, except for Park,
 // which must not be called on it.
@@ -58,6 +59,25 @@ func NewParker(ctx context.Context, msg *message.Message) Parker {
 	}
 
 	return Parker{hooks: hooks, identity: originalIdentity(hooks.Retry())}
+}
+
+// originalIdentity returns the identity that a corrected event had before its correction. Claiming
+// with that identity makes a later copy of the original message a duplicate. The result is nil for
+// any other event.
+func originalIdentity(retry *Leased) *event.Claim {
+	if retry == nil || !retry.IsCorrected {
+		return nil
+	}
+
+	// A message that had no event ID may get one from its correction.
+	if retry.EventID == "" {
+		return nil
+	}
+
+	return &event.Claim{
+		Key:         event.Key{EventID: retry.EventID},
+		Fingerprint: retry.Fingerprint,
+	}
 }
 
 // NewAttempt forgets whether the previous attempt reached the handler.
@@ -140,6 +160,25 @@ func (p *Parker) Admit(retention *time.Duration) error {
 	return nil
 }
 
+// checkExpiredClaim refuses a retry that only looks like a new event because cleanup has deleted an
+// earlier claim on its event ID.
+func checkExpiredClaim(retry *Leased, retention *time.Duration) error {
+	if retry.isConflict() {
+		return fmt.Errorf("%w: the first event's claim is gone; "+
+			"look up this one on the operator page for the next steps", fault.ErrConflict)
+	}
+
+	// If the claim is missing within the retention period, an operator wants the event to be
+	// processed again.
+	isPastRetention := retention != nil && retry.Waited >= *retention
+	if retry.DespiteClaim && isPastRetention {
+		return fmt.Errorf("%w: its handler has committed before, and its claim is gone; "+
+			"check its effects, and discard it", fault.ErrTooOld)
+	}
+
+	return nil
+}
+
 // Park stores an event that failed with cause, and returns the event's new state. Canceling ctx
 // doesn't interrupt it.
 func (p *Parker) Park(
@@ -168,6 +207,26 @@ func (p *Parker) Park(
 		return p.parkUnrecognizedDuplicate(ctx, claim, verdict)
 	}
 	return state, err
+}
+
+func (p *Parker) isCorrected() bool {
+	return p.IsRetry() && p.hooks.Retry().IsCorrected
+}
+
+// parkUnrecognizedDuplicate handles a message whose event is already claimed, but that fails too
+// early for the middleware to see the claim and skip it.
+func (p *Parker) parkUnrecognizedDuplicate(ctx context.Context, claim event.Claim, verdict Verdict) (State, error) {
+	// The function passed to WithFingerprint may fail on every copy of an event that was corrected
+	// or discarded. Pin the identity so that the next attempt doesn't call that function.
+	if p.identity == nil {
+		p.identity = &claim
+		return "", ErrAttemptAgain
+	}
+
+	// The message will never be recognized as a duplicate, so set it aside like a conflict.
+	verdict.IsAside = true
+	verdict.DespiteClaim = true
+	return p.hooks.Park(ctx, verdict)
 }
 
 // EndProcessed tells package parking that the middleware is returning, and that the event needs no
@@ -208,7 +267,7 @@ func (p *Parker) Identity() *event.Claim {
 }
 
 // Waited returns how much of the event's age was spent parked and so doesn't count toward the
-// replay horizon.
+// replay horizon, the age beyond which the middleware refuses an event as too old.
 func (p *Parker) Waited() time.Duration {
 	if !p.IsRetry() {
 		return 0
@@ -230,62 +289,4 @@ func (p *Parker) NotPublishedFunc() func(err error) {
 		return nil
 	}
 	return p.hooks.NotPublished
-}
-
-// originalIdentity returns the identity that a corrected event had before its correction. Claiming
-// with that identity makes a later copy of the original message a duplicate. The result is nil for
-// any other event.
-func originalIdentity(retry *Leased) *event.Claim {
-	if retry == nil || !retry.IsCorrected {
-		return nil
-	}
-
-	// A message that had no event ID may get one from its correction.
-	if retry.EventID == "" {
-		return nil
-	}
-
-	return &event.Claim{
-		Key:         event.Key{EventID: retry.EventID},
-		Fingerprint: retry.Fingerprint,
-	}
-}
-
-// checkExpiredClaim refuses a retry that only looks like a new event because cleanup has deleted an
-// earlier claim on its event ID.
-func checkExpiredClaim(retry *Leased, retention *time.Duration) error {
-	if retry.isConflict() {
-		return fmt.Errorf("%w: the first event's claim is gone; "+
-			"look up this one on the operator page for the next steps", fault.ErrConflict)
-	}
-
-	// If the claim is missing within the retention period, an operator wants the event to be
-	// processed again.
-	isPastRetention := retention != nil && retry.Waited >= *retention
-	if retry.DespiteClaim && isPastRetention {
-		return fmt.Errorf("%w: its handler has committed before, and its claim is gone; "+
-			"check its effects, and discard it", fault.ErrTooOld)
-	}
-
-	return nil
-}
-
-func (p *Parker) isCorrected() bool {
-	return p.IsRetry() && p.hooks.Retry().IsCorrected
-}
-
-// parkUnrecognizedDuplicate handles a message whose event is already claimed, but that fails too
-// early for the middleware to see the claim and skip it.
-func (p *Parker) parkUnrecognizedDuplicate(ctx context.Context, claim event.Claim, verdict Verdict) (State, error) {
-	// The function passed to WithFingerprint may fail on every copy of an event that was corrected
-	// or discarded. Pin the identity so that the next attempt doesn't call that function.
-	if p.identity == nil {
-		p.identity = &claim
-		return "", ErrAttemptAgain
-	}
-
-	// The message will never be recognized as a duplicate, so set it aside like a conflict.
-	verdict.IsAside = true
-	verdict.DespiteClaim = true
-	return p.hooks.Park(ctx, verdict)
 }

@@ -55,6 +55,7 @@ func newVerdict(claim event.Claim, kind fault.Kind, err error, reachedHandler bo
 		verdict.EventID = ""
 	}
 
+	// An error can match several cases, so their order matters.
 	switch {
 	case errors.Is(err, ErrBehind):
 		verdict.State = Behind
@@ -82,8 +83,9 @@ func newVerdict(claim event.Claim, kind fault.Kind, err error, reachedHandler bo
 		verdict.State = Stuck
 
 	case kind == fault.Message && !errors.Is(err, fault.ErrUncertain):
-		// An uncertain call is exempt, so that its event keeps being retried and continues by
-		// itself once the call is settled.
+		// The handler's error blames the message, so a retry won't help. An uncertain call is
+		// exempt, so that its event keeps being retried and continues by itself once the call is
+		// settled.
 		verdict.State = Stuck
 	}
 
