@@ -50,7 +50,7 @@ func Build[S any](t *Tables, own Placeholders, statements func(fill Filler) S) (
 }
 
 // Fill replaces a statement's placeholders. It returns an error if a placeholder is unknown or a
-// required one is missing. The errors call placeholders "marks".
+// required one is missing.
 func (p Placeholders) Fill(statement string, required ...string) (string, error) {
 	filled := p.Expand(statement)
 

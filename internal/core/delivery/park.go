@@ -37,8 +37,7 @@ func (d *delivery) park(kind fault.Kind, cause error) (shouldRetry bool, err err
 
 // parkHalfDone parks an event whose handler committed the claim before it failed. A new attempt or
 // a redelivery would skip the event as a duplicate and hide the failure, so parkHalfDone retries
-// only the parking, and falls back to the dead-letter queue. It asks for a new attempt only if
-// parking itself requests one.
+// only the parking, and falls back to the dead-letter queue.
 func (d *delivery) parkHalfDone(kind fault.Kind, cause error) (shouldRetry bool, err error) {
 	for attempt := d.result.Attempt; ; attempt++ {
 		parkErr := d.tryToPark(kind, cause)

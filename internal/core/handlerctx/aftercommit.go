@@ -21,8 +21,6 @@ func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error 
 // RunAfterCommit runs the [AfterCommit] callbacks that haven't run yet, and reports whether they
 // used up their shared timeout. Their errors are only logged, since the event has already
 // committed.
-//
-// info is only called to log an error.
 func (c *Context) RunAfterCommit(
 	ctx context.Context,
 	timeout time.Duration,

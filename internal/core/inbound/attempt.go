@@ -96,8 +96,7 @@ func (a *installedAttempt) cancelIfRecalled() {
 
 // onRecall runs when the broker wants the message back.
 func (a *installedAttempt) onRecall() {
-	// A handler gets no extra time if another consumer already owns its message. Only the broker's
-	// own context has that cause.
+	// A handler gets no extra time if another consumer already owns its message.
 	if a.hasHandlerStarted.Load() && !isRevoked(a.deadlines.arrival.Ctx) {
 		a.waitForHandler()
 	}

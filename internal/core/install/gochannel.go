@@ -46,7 +46,7 @@ func (s *subscription) guardGoChannel(closing <-chan struct{}) {
 
 // Publish implements message.Publisher.
 func (g *goChannelGuard) Publish(topic string, messages ...*message.Message) error {
-	// Wait until the topic's handlers have subscribed, unless the router stops first.
+	// Wait until the router's initial handlers have subscribed, unless this handler stops first.
 	select {
 	case <-g.running:
 	case <-g.closing:

@@ -40,8 +40,9 @@ func (in *installation) middleware(next message.HandlerFunc) message.HandlerFunc
 	return func(msg *message.Message) ([]*message.Message, error) {
 		handler := message.HandlerNameFromCtx(msg.Context())
 
-		// The router always sets the name, so an empty one means that outer middleware has replaced
-		// the context. That's only harmless if the handler is known to be left out.
+		// The router puts a named handler's name in the context, so if it's missing, we assume that
+		// outer middleware has replaced the context. That's only harmless if the handler is known
+		// to be left out.
 		if handler == "" && !in.leftOut.has(msg) {
 			return nil, in.installer.holdWithoutContext()
 		}

@@ -15,8 +15,7 @@ import (
 )
 
 // Each call to Install adds its own plugin to the router. While those plugins run, they find each
-// other's installations in registry.starting. Its pointers are weak, so that a router that fails to
-// start can be garbage collected, which releases its subscriber IDs.
+// other's installations in registry.starting.
 
 // ensureInstallation returns this Installer's installation on a router that is starting, and
 // creates it if necessary. It also returns the installations of all middlewares on that router so

@@ -245,7 +245,7 @@ const (
 	LedgerGrace = ShutdownGrace + 2*time.Second
 
 	// LastSaveWait is how long to wait for failed events' errors to be saved. A running handler can
-	// block those writes too. The total of 20 seconds stays within the router's limit.
+	// block those writes too.
 	LastSaveWait = ShutdownGrace + 17*time.Second
 
 	// CloseTimeout is how long to wait for the recovery of unpublished messages to stop, and then

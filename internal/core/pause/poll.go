@@ -66,7 +66,7 @@ type heartbeat struct {
 }
 
 // renewHeartbeat writes a new heartbeat if the handler is paused but still running events, and
-// deletes the previous one. Both statements share one timeout. It returns the new heartbeat even
+// deletes the previous one. It returns the new heartbeat even
 // after an error, so that the next poll deletes it.
 //
 // An operator must not undo a handler's work until it has really stopped, and needs the heartbeats

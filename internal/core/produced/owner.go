@@ -78,7 +78,8 @@ func (r *recovery) ownerWithSameID(from origin, destination destinationMatch) le
 		// Handlers for different topics can share a subscriber ID.
 		return ownerOtherHandler
 	case destination == destinationUnknown:
-		// No handler consumes the event's topic, so that topic has been renamed.
+		// None of this middleware's handlers consumes the event's topic, so assume that it was
+		// renamed.
 		return ownerThisHandler
 	default:
 		// This handler would publish the messages to the wrong topic.

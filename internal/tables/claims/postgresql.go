@@ -28,7 +28,7 @@ const (
 
 	// pgKeyList has a row for each key k in the [tables.KeyList] $1. The planner assumes that a
 	// JSON array has 100 elements, and would scan thousands of rows for that many keys. The LIMIT
-	// removes no rows, but lowers that estimate.
+	// removes no rows, but lowers that estimate for a short list.
 	pgKeyList = `(select k from json_array_elements($1::text::json) k limit json_array_length($1::text::json)) list`
 
 	// pgMatchesKey matches the rows for a key in pgKeyList.
@@ -98,10 +98,10 @@ func (postgreSQL) statements(fill tables.Filler) Statements {
 	}
 }
 
-// pgSelfWait is [Statements.selfWait].
-// The blocked session is most likely the handler's second connection if it comes from the
-// same host, began waiting after the transaction's last statement, and isn't inserting a
-// claim of its own, which would show as a RowExclusiveLock on the claim table.
+// pgSelfWait is [Statements.selfWait]. The blocked session is most likely the handler's second
+// connection if it comes from the same host, began waiting after the transaction's last statement,
+// and has no claim of its own in progress, which would show as a RowExclusiveLock on the claim
+// table.
 const pgSelfWait = `select waiting.query, own.query
 			from pg_stat_activity own
 			join pg_stat_activity waiting on waiting.datid = own.datid ` +

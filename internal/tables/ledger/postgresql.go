@@ -7,8 +7,6 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 const postgreSQLSelectCall = `select name, key, request, answer, to_json(begun_at), attempts, ` +
 	`answer is null and held_until > now()`
 
-// postgreSQLStatements returns the SQL for PostgreSQL. See [Statements] for what each statement
-// does and takes.
 func postgreSQLStatements(fill tables.Filler) Statements {
 	return Statements{
 		beginCall: []string{fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until) ` +

@@ -9,8 +9,6 @@ const sqliteNow = "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')"
 const sqliteSelectCall = `select name, key, request, answer, begun_at, attempts, ` +
 	`answer is null and held_until > ` + sqliteNow
 
-// sqliteStatements returns the SQL for SQLite. See [Statements] for what each statement does and
-// takes.
 func sqliteStatements(tables.Filler) Statements {
 	return Statements{
 		beginCall: []string{`insert into main.idempotency_call as c (name, key, request, holder, held_until)

@@ -128,8 +128,8 @@ const selectRolePolicies = `select polrelid, polcmd, polpermissive,
 const policyCommands = `(values ('r', 'select'), ('a', 'insert'), ('d', 'delete'), ('w', 'update')) ` +
 	`command (code, name)`
 
-// isRequestedTable matches the table $2. The claims table stands for every table except the
-// outboxes.
+// isRequestedTable matches the table $2. The claims table stands for all of the library's tables
+// except the outboxes.
 const isRequestedTable = `(c.relname = $2 or $2 = 'idempotency_claim' and right(c.relname, 7) <> '_outbox')`
 
 // selectCommandPolicies finds the policies for one table and command. The code '*' means all

@@ -48,8 +48,7 @@ func (mySQL) placeholders() tables.Placeholders {
 	}
 }
 
-// gateCondition leaves {arg} in each subquery for an optional locking clause, as in {gate lock in
-// share mode}.
+// gateCondition leaves {arg} in each subquery for an optional locking clause.
 func (mySQL) gateCondition(queueHash, eventHash string) string {
 	hasQueue := "(select 1 from {schema}idempotency_parked force index (idempotency_parked_line) " +
 		"where line = " + queueHash + " limit 1 {arg})"

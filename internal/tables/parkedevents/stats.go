@@ -8,7 +8,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// countStuck counts the stuck events among the aggregated rows.
 const countStuck = "count(case state when 'stuck' then 1 end)"
 
 // selectStats summarizes each name that has events or was served recently. All three arguments are
