@@ -22,7 +22,7 @@ func openConfirmChannel(conn *connection) (*confirmChannel, error) {
 		return nil, err
 	}
 	if err := channel.Confirm(false /* noWait */); err != nil {
-		_ = channel.Close() // The first error is the one to report.
+		_ = channel.Close()
 		return nil, err
 	}
 

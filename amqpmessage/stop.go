@@ -79,7 +79,6 @@ func (c *consumer) requeueUnsettledLocked(reason stopReason) {
 
 	lastUnsettled := slices.Max(slices.Collect(maps.Keys(c.unsettled)))
 
-	// After an interruption, RabbitMQ had already stopped sending, so nothing was in transit.
 	var inTransit []uint64
 	if reason == stopShutdown {
 		inTransit = c.fetchInTransitLocked()

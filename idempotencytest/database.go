@@ -63,8 +63,8 @@ const (
 	advancedIDs
 )
 
-// These are the numbers of IDs that each database skips for [advancedIDs]. The exact values are
-// unimportant, but they must exceed [counterStepLimit].
+// These are the numbers of IDs that each database skips for [advancedIDs]. They must exceed
+// [counterStepLimit].
 const (
 	pgAdvancedIDStep     = 1_000_000
 	mysqlAdvancedIDStep  = 2000

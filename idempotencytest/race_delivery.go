@@ -103,7 +103,8 @@ func findDuplicateID(firstKeys, secondKeys []idempotency.Key) string {
 //
 //   - Only tables, if the second event got as far as the database allowed during the pause.
 //   - Only notTriedReason, if the events didn't overlap or weren't both processed.
-//   - Both, if the pause ended early, since a partial overlap may still expose a bug.
+//   - Both, if the wait for the second event timed out, since a partial overlap may still expose a
+//     bug.
 func (r raceTest) playConcurrently(at position, serialDuration time.Duration) (tables snapshot, notTriedReason string) {
 	pause := fault{kind: faultPause, at: at, paused: make(chan struct{}), resume: make(chan struct{})}
 	s := r.prepareForPair(r.pair, scenario{fault: pause})

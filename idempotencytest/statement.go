@@ -33,7 +33,6 @@ var (
 	// library sends on MySQL.
 	commitSQL = regexp.MustCompile(`(?i)(^|; )(commit|end)( and no chain no release)?$`)
 
-	// selectSQL matches only a statement that starts with SELECT.
 	selectSQL = regexp.MustCompile(`(?i)^select\b`)
 
 	// readingSQL and writingSQL match anywhere in a statement, including a subquery or a DO block.

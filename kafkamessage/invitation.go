@@ -8,8 +8,8 @@ import "github.com/ThreeDotsLabs/watermill/message"
 // an opaque token to link each invited event to the previous one.
 
 // maxInvitedPerSlot limits a partition's invited events, as a multiple of the subscriber's
-// concurrency, which is also the batch size. The middleware has up to three batches in progress at
-// a time, so this leaves one batch to spare.
+// concurrency, which is also the batch size. It leaves room for two running batches that have lent
+// out their slots, and a third that holds them.
 const maxInvitedPerSlot = 4
 
 // Invite implements [orderedLine]. It lets the next event in the queue start before this one is

@@ -30,8 +30,6 @@ func (a *assignment) skipTransactionMarkers() {
 	// Every event is finished, so no other goroutine is using the checkpoint.
 	current := a.scheduler.checkpoint
 
-	// The partition is idle if no record is being decoded and the checkpoint hasn't moved since the
-	// last check.
 	isIdle := a.pendingKeyless == nil && current.offset == a.lastIdleOffset
 	if isIdle && current.offset < a.partition.HighWaterMarkOffset() {
 		block, err := a.fetchRawRecords(current.offset)

@@ -51,8 +51,8 @@ var skipAction = action{
 	apply:   applySkip,
 }
 
-// prepareSkip checks that the event can be skipped. Only one caution is shown: that of a parked
-// event replaces that of an unknown handler, which replaces that of an unknown event ID.
+// prepareSkip checks that the event can be skipped. The caution about a parked event replaces the
+// one about an unknown handler, which replaces the one about an unknown event ID.
 func prepareSkip(ctx context.Context, store Store, c *change) error {
 	if err := checkSkippable(ctx, store, c.claimKey()); err != nil {
 		return err

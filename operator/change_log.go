@@ -13,7 +13,6 @@ func logChange(ctx context.Context, store Store, user string, req changeRequest,
 		level = slog.LevelError
 	}
 
-	// Every action logs its owner as "of". The "subscriber" field repeats it if it is a handler.
 	args := []any{"user", user, "action", req.ActionName, "of", req.Owner, "id", req.ID, "error", err}
 	if kind := actions[req.ActionName].kind; kind != kindCall && kind != kindOutbox {
 		args = append(args, "subscriber", req.Owner)

@@ -70,7 +70,6 @@ func listParkedGroups(ctx context.Context, table *parking.Table, page int) ([]pa
 		return groups, err
 	}
 
-	// shown is a subslice, so the loop updates groups.
 	shown := onPage(groups, page)
 	for i, group := range shown {
 		if group.Events != 1 {

@@ -91,7 +91,6 @@ func findPause(ctx context.Context, store Store, subscriberID string) (*pausedHa
 	// statistics.
 	record, err := store.Lookup(ctx, pauseKey(subscriberID))
 	if record == nil {
-		// Either the lookup failed, or err is nil and the handler isn't paused.
 		return nil, err
 	}
 

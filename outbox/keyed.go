@@ -120,7 +120,7 @@ func (f *keyedForwarder) loop(ctx context.Context) {
 
 // pollAndStartRuns polls the table and, if this instance has the lease, starts new runs and indexes
 // new messages. It returns the delay before the next poll.
-// Messages that are in flight when ctx is canceled may continue until graceCtx is.
+// Messages that are in flight when ctx is canceled may continue until graceCtx is canceled too.
 func (f *keyedForwarder) pollAndStartRuns(ctx, graceCtx context.Context) (time.Duration, error) {
 	pollCtx, cancel := withPollGrace(ctx)
 	defer cancel()

@@ -19,7 +19,8 @@ import (
 //   - There's no statement timeout, since a large message may take longer than the role allows.
 //   - There is a lock timeout, so that a locked table causes an error that the forwarder logs.
 //   - Payloads are returned in the default hex format, even if the role prefers another.
-//   - TCP keepalives free the transaction's locks if this instance's host disappears.
+//   - TCP keepalives free the transaction's locks if this instance's host disappears. Unlike the
+//     other settings, they last for the whole session.
 const pgBeginQuery = `begin read write, isolation level read committed;
 	set local enable_seqscan = off; set local enable_sort = off; set local jit = off;
 	select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local');

@@ -17,7 +17,7 @@ var _ parked.Hooks = (*messageHooks)(nil)
 
 // messageHooks implements [parked.Hooks] for one delivery, which is either a message from the
 // broker or the retry of a parked event. It holds what's needed to park the event, and records what
-// the middleware did so that a retry's worker can save the outcome. The Park hook is in park.go.
+// the middleware did so that a retry's worker can save the outcome.
 //
 // The middleware runs on another goroutine and may outlast the worker. So once the message is
 // delivered, only the atomic fields and those guarded by mu may change.

@@ -189,7 +189,6 @@ func (s *scheduler) startProbe(ctx context.Context, p *prober, leased *parked.Le
 func (s *scheduler) finishProbe(leased *parked.Leased, result *probeResult) {
 	p := result.prober
 
-	// A probe has failed if the event is back in the state it came from, or has run into an outage.
 	isStillFailing := result.parkedAs == p.state || result.parkedAs == parked.Unavailable
 	if !isStillFailing {
 		p.recordSuccess(result.afterGroup)

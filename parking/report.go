@@ -31,8 +31,8 @@ var parkedLines = map[parked.State]string{
 
 // logParked logs an event that has just been parked. Parked events don't show up as consumer lag,
 // so the log may be the only sign of them. That's why an event's first and last failures are logged
-// as errors.
-// Failures in between, and any beyond maxErrorsPerMinute, are logged at Info level.
+// as errors. Failures in between, and any beyond maxErrorsPerMinute, are logged at Info level,
+// except that repeated failures during an outage share one throttled error.
 func (h *messageHooks) logParked(verdict parked.Verdict, failure parked.Failure) {
 	if failure.State == parked.Behind {
 		h.logCoarseOrderingKey()

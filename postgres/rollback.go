@@ -52,7 +52,7 @@ func (t *tx) rollback(ctx context.Context, conn *pgx.Conn) error {
 		t.NoteConnectionLost()
 	}
 
-	// A dirty connection has leftover settings, such as a role, that would fail the next attempt
+	// An earlier handler may have left a setting on the connection that would fail the next attempt
 	// too.
 	if err != nil || t.MayBeDirty() {
 		_ = conn.Close(ctx) // The socket is closed even if this fails.

@@ -40,7 +40,7 @@ func (t *tx) rollback(ctx context.Context) error {
 		t.NoteConnectionLost()
 	}
 
-	// A dirty connection has leftover settings, such as a role, that would fail the next attempt
+	// An earlier handler may have left a setting on the connection that would fail the next attempt
 	// too.
 	if t.MayBeDirty() {
 		t.store.tables.Discard(t.conn.Conn)

@@ -21,10 +21,12 @@ const (
 	// blockedEvents counts failedEvents plus the events that are parked behind an earlier one.
 	blockedEvents = "name:idempotency_parked_events:failed_or_behind"
 
-	// oldFailedEvents is the lowest value of failedEvents in the last 15 minutes.
+	// oldFailedEvents is the lowest value of failedEvents in the last 15 minutes. It's frozen while
+	// IdempotencyParkedMany is firing.
 	oldFailedEvents = "name:idempotency_parked_events:failed_before"
 
-	// newlyFailedEvents is how far failedEvents has risen above oldFailedEvents.
+	// newlyFailedEvents is how far failedEvents has risen above oldFailedEvents, minus the events
+	// that were recently waiting for an unavailable service.
 	newlyFailedEvents = "name:idempotency_parked_events:newly_failed"
 
 	// newlyParkedEvents is how much blockedEvents has grown in the last 4 minutes.
