@@ -42,7 +42,7 @@ func loadTLSConfig(options url.Values) (*tls.Config, error) {
 	// A missing or invalid value leaves verification on.
 	config.InsecureSkipVerify, _ = strconv.ParseBool(options.Get("x-tls-insecure-skip-verify"))
 
-	caPEM, err := os.ReadFile(options.Get("x-tls-ca")) //nolint:gosec // The user names the file.
+	caPEM, err := os.ReadFile(options.Get("x-tls-ca"))
 	if err != nil {
 		return nil, err
 	}

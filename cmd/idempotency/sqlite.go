@@ -17,7 +17,7 @@ func openSQLite(ctx context.Context, config storeConfig) (operator.Store, func()
 
 	// The driver would create a missing file, which only a migration should do.
 	if !config.migrate {
-		if _, err := os.Stat(file); err != nil { //nolint:gosec // The user may open any file.
+		if _, err := os.Stat(file); err != nil {
 			return nil, nil, err
 		}
 	}

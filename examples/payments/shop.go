@@ -85,7 +85,7 @@ func (s *shop) run(start providerStarter) (err error) {
 // processEvents publishes the events, and returns once the handlers have finished with them.
 func (s *shop) processEvents(ctx context.Context, store *sqlstore.Store) error {
 	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, watermill.NopLogger{})
-	router, err := s.newRouter(store, broker)
+	router, err := s.newRouter(store, broker) //nolint:contextcheck // Handlers use the context of their message.
 	if err != nil {
 		return err
 	}

@@ -106,7 +106,7 @@ func (c *Context) Run(handler func() error) (rollbackCause, err error) {
 	defer c.Msg.SetContext(outer)
 
 	// A handler that calls runtime.Goexit never returns, but c still has to end.
-	defer c.end(stateFailed)
+	defer c.Abort()
 
 	if err := fault.Guard(handler); err != nil {
 		return c.end(stateFailed), err
@@ -117,8 +117,8 @@ func (c *Context) Run(handler func() error) (rollbackCause, err error) {
 // Complete records that the handler has succeeded, after which c refuses access to the transaction.
 // It returns the cause that the transaction was marked for rollback with, if any.
 //
-// Complete and [Context.Abort] are for batches, where one call to the handler ends the contexts of
-// many events.
+// Batches call Complete and [Context.Abort] directly, since one call to the handler ends the
+// contexts of many events.
 func (c *Context) Complete() (rollbackCause error) {
 	return c.end(stateSucceeded)
 }

@@ -91,7 +91,7 @@ func (i *Installer) holdWithoutContext() error {
 	i.Outages.Enter(fault.ReasonSetup, err, nil)
 	defer i.Outages.Leave(fault.ReasonSetup)
 
-	time.Sleep(i.MaxHold)
+	time.Sleep(i.MaxHold) //nolint:forbidigo // The context that could end the wait is gone.
 	return err
 }
 

@@ -173,7 +173,7 @@ func (r *recovery) publishEvents(ctx context.Context, claims []event.Claim) erro
 			break
 		}
 
-		err := r.publishRecord(record) //nolint:contextcheck // The deletion outlasts this pass.
+		err := r.publishRecord(record)
 		if err == nil {
 			delete(r.logged, claim.Key)
 			continue
