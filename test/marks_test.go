@@ -169,6 +169,22 @@ func TestUnavailableInASecondHandler(t *testing.T) {
 		require.Empty(t, b.store.Effects())
 		require.False(t, msg.Ack(), "the broker did not get the message back")
 	})
+	inBubble(t, "DoesNotWaitInsideItsCallersTransaction", func(t *testing.T) {
+		b := setup(t, subscriber)
+		inner, _ := failingFor(time.Second, idempotency.Unavailable(errCarrier))
+		var innerErrors []error
+		outer := func(msg *message.Message) ([]*message.Message, error) {
+			_, err := b.Middleware.Middleware(inner)(message.NewMessageWithContext(msg.Context(), "2", nil))
+			innerErrors = append(innerErrors, err)
+			return nil, err
+		}
+
+		_, err := b.Middleware.Middleware(outer)(order("1"))
+
+		require.NoError(t, err)
+		require.ErrorIs(t, innerErrors[0], errCarrier, "the caller must get the error, so that it can roll back")
+		require.Len(t, b.store.Effects(), 1)
+	})
 	inBubble(t, "IsHeldIfABrokerPassedOnTheContext", func(t *testing.T) {
 		b, r, dead := setup(t), newRouter(t), &topic{}
 		r.channel = gochannel.NewGoChannel(gochannel.Config{PreserveContext: true, BlockPublishUntilSubscriberAck: true}, nil)
