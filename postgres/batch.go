@@ -34,7 +34,7 @@ func (s *Store) ClaimBatch(
 		return t.insertOthers(ctx, others)
 	}
 
-	batchTx, duplicates, err := s.claims.ClaimBatch(ctx, s, batch, insert)
+	batchTx, duplicates, err := s.parts.Claims.ClaimBatch(ctx, s, batch, insert)
 	if err != nil {
 		return nil, nil, fmt.Errorf("postgres: claim a batch: %w", err)
 	}
@@ -49,7 +49,7 @@ func (t *tx) insertOthers(ctx context.Context, others []idempotency.Claim) (allN
 	var inserted int64
 	statements := &pgx.Batch{}
 	if len(others) > 0 {
-		insert := statements.Queue(t.store.claims.ClaimOthers, claims.OthersArgs(others)...)
+		insert := statements.Queue(t.store.parts.Claims.ClaimOthers, claims.OthersArgs(others)...)
 		insert.Exec(func(tag pgconn.CommandTag) error {
 			inserted = tag.RowsAffected()
 			return nil
@@ -57,8 +57,8 @@ func (t *tx) insertOthers(ctx context.Context, others []idempotency.Claim) (allN
 	}
 
 	// The gates tell parking which of the events have to wait behind a parked event.
-	if gates := t.store.parked.GatesFrom(ctx); gates != nil {
-		check := statements.Queue(t.store.parked.Gates, tables.Portable(gates.Args())...)
+	if gates := t.store.parts.Parked.GatesFrom(ctx); gates != nil {
+		check := statements.Queue(t.store.parts.Parked.Gates, tables.Portable(gates.Args())...)
 		check.Query(func(rows pgx.Rows) error { return gates.Read(rows) })
 	}
 

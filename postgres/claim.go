@@ -39,7 +39,7 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 // warnOfHotRows logs a warning if most of the events in flight keep waiting for the same row locks.
 func (t *tx) warnOfHotRows(ctx context.Context) {
 	inFlight := t.store.limit.InUse()
-	t.store.claims.WarnOfHotRows(ctx, inFlight, func(query string) claims.Row {
+	t.store.parts.Claims.WarnOfHotRows(ctx, inFlight, func(query string) claims.Row {
 		return t.conn.QueryRow(ctx, query)
 	})
 }
@@ -76,7 +76,7 @@ func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error
 func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult, error) {
 	// During a replay, Peek looks for the claim without beginning a transaction. It recognizes a
 	// replay by the consecutive duplicates that are reported to RecordInsert below.
-	record, hasStandbys, err := t.store.claims.Peek(ctx, c.SubscriberID, t.readRecord)
+	record, hasStandbys, err := t.store.parts.Claims.Peek(ctx, c.SubscriberID, t.readRecord)
 	if err != nil {
 		return claimResult{}, err
 	}
@@ -85,7 +85,7 @@ func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult
 	}
 
 	isDuplicate, err := t.beginAndInsert(ctx, c)
-	t.store.claims.RecordInsert(c.SubscriberID, isDuplicate)
+	t.store.parts.Claims.RecordInsert(c.SubscriberID, isDuplicate)
 	if err != nil {
 		return claimResult{}, err
 	}
@@ -100,7 +100,7 @@ func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult
 func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (isDuplicate bool, err error) {
 	batch := &pgx.Batch{}
 	batch.BeginTx(pgx.TxOptions{IsoLevel: pgx.TxIsoLevel(tables.LevelName(t.Level))})
-	batch.Queue(t.store.claims.Claim, claims.Args(c)...).QueryRow(func(row pgx.Row) error {
+	batch.Queue(t.store.parts.Claims.Claim, claims.Args(c)...).QueryRow(func(row pgx.Row) error {
 		err := row.Scan(t.claimed.Columns()...)
 		if errors.Is(err, pgx.ErrNoRows) {
 			// The insert returns no row if the claim already exists.
@@ -132,12 +132,12 @@ func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (isDuplica
 // for a parked event with the same ordering key or event ID. It's a separate statement so that it
 // sees events that were parked while the insert was waiting for a lock.
 func (t *tx) queueGateCheck(ctx context.Context, batch *pgx.Batch) {
-	gate := t.store.parked.GateFrom(ctx)
+	gate := t.store.parts.Parked.GateFrom(ctx)
 	if gate == nil {
 		return
 	}
 
-	query, args, dest := t.store.parked.GateQuery(gate, t.key.EventID)
+	query, args, dest := t.store.parts.Parked.GateQuery(gate, t.key.EventID)
 	batch.Queue(query, args...).QueryRow(func(row pgx.Row) error {
 		gate.IsChecked = true
 		return row.Scan(dest)
@@ -155,7 +155,7 @@ func (t *tx) prepareSession(ctx context.Context) error {
 		return err
 	}
 
-	_, err := t.exec(ctx, t.store.claims.PrepareSession)
+	_, err := t.exec(ctx, t.store.parts.Claims.PrepareSession)
 	return err
 }
 
@@ -163,7 +163,7 @@ func (t *tx) prepareSession(ctx context.Context) error {
 func (t *tx) readDuplicate(ctx context.Context) (claimResult, error) {
 	var result claimResult
 	batch := &pgx.Batch{}
-	batch.Queue(t.store.claims.Record, t.key.SubscriberID, t.key.EventID).Query(func(rows pgx.Rows) (err error) {
+	batch.Queue(t.store.parts.Claims.Record, t.key.SubscriberID, t.key.EventID).Query(func(rows pgx.Rows) (err error) {
 		result.record, result.hasStandbys, err = claims.ReadRecord(rows, t.key)
 		return err
 	})

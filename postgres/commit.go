@@ -39,7 +39,7 @@ func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
 
 	// A slow COMMIT may have been interrupted while it waited for synchronous standbys, in which
 	// case this waits for them again.
-	return t.store.tables.AwaitDurable(ctx, attempt.startedAt, t.exec)
+	return t.store.parts.Tables.AwaitDurable(ctx, attempt.startedAt, t.exec)
 }
 
 // commitAttempt describes an attempt to commit, whether or not it succeeded.
@@ -83,8 +83,8 @@ func (t *tx) queueClaimCheck(batch *pgx.Batch) {
 }
 
 func (t *tx) queueProduced(batch *pgx.Batch, produced []*message.Message) {
-	for _, args := range t.store.claims.ProducedArgs(t.key, t.claimed.Mark, produced) {
-		batch.Queue(t.store.claims.Produce, args...)
+	for _, args := range t.store.parts.Claims.ProducedArgs(t.key, t.claimed.Mark, produced) {
+		batch.Queue(t.store.parts.Claims.Produce, args...)
 	}
 }
 

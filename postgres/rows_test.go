@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -20,10 +19,10 @@ func TestRowsWithoutACurrentRow(t *testing.T) {
 
 		err := b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
 			rows, queryErr := tx.Query(ctx, "select no_such_column")
-			defer rows.Close()
+			defer rows.Close() //nolint:staticcheck // The rows must be usable even though the query failed.
 
-			assert.NotPanics(t, func() { assert.ErrorIs(t, rows.Scan(new(int)), queryErr) })
-			assert.NotPanics(t, func() { rows.TypeMap() })
+			require.NotPanics(t, func() { require.ErrorIs(t, rows.Scan(new(int)), queryErr) })
+			require.NotPanics(t, func() { rows.TypeMap() })
 			return rows.Err()
 		})
 
@@ -40,7 +39,7 @@ func TestRowsWithoutACurrentRow(t *testing.T) {
 			defer rows.Close()
 
 			require.False(t, rows.Next())
-			assert.NotPanics(t, func() { _, err = rows.Values() })
+			require.NotPanics(t, func() { _, err = rows.Values() })
 			return err
 		})
 

@@ -59,8 +59,8 @@ func (s *Store) acquireTx(ctx context.Context, key idempotency.Key) (*tx, error)
 	drivers.WatchSocket(conn.Conn().PgConn().Conn())
 
 	t := &tx{store: s, key: key, conn: conn}
-	session := &handlertx.Session{Judge: s.tables.Judge}
-	t.Event = s.levels.NewEvent(key, session, t, logs.From(ctx, s.tables.Logger))
+	session := &handlertx.Session{Judge: s.parts.Tables.Judge}
+	t.Event = s.parts.Levels.NewEvent(key, session, t, logs.From(ctx, s.parts.Tables.Logger))
 	return t, nil
 }
 
@@ -79,13 +79,13 @@ func (t *tx) ClaimedAt() time.Time {
 // SelfWait implements [idempotency.SelfWaitTx]. It returns an error if the handler is waiting for a
 // lock or a connection that won't be freed until the handler returns.
 func (t *tx) SelfWait(ctx context.Context) error {
-	return t.store.claims.SelfWait(ctx, t.claimed.Mark, t.store.usage)
+	return t.store.parts.Claims.SelfWait(ctx, t.claimed.Mark, t.store.usage)
 }
 
 // Witness implements [idempotency.SessionTx]. It watches a second connection until ctx is done, so
 // that the middleware can tell an outage from an event that keeps breaking its own connection.
 func (t *tx) Witness(ctx context.Context) (isAlive func() bool) {
-	return t.store.claims.Witness(ctx, t.store.limit)
+	return t.store.parts.Claims.Witness(ctx, t.store.limit)
 }
 
 // Control implements [handlertx.Conn]. It executes statements such as SAVEPOINT.
@@ -107,7 +107,7 @@ func (t *tx) MayDelayRelease() bool {
 
 // Record implements [handlertx.Conn]. It reads the event's claim.
 func (t *tx) Record(ctx context.Context) (*idempotency.Record, error) {
-	record, _, err := t.readRecord(ctx, t.store.claims.Record)
+	record, _, err := t.readRecord(ctx, t.store.parts.Claims.Record)
 	return record, err
 }
 

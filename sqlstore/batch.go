@@ -19,7 +19,7 @@ func (s *Store) ClaimBatch(
 	ctx context.Context,
 	batch []idempotency.Claim,
 ) (idempotency.Tx, []*idempotency.Record, error) {
-	if s.tables.Sharding != nil {
+	if s.parts.Tables.Sharding != nil {
 		return nil, nil, fmt.Errorf(
 			"sqlstore: %w: events with a shard key may be on different shards; use an ordinary handler",
 			errors.ErrUnsupported)
@@ -80,7 +80,7 @@ func (s *Store) insertBatch(ctx context.Context, batch []idempotency.Claim) (bat
 		return allNew, err
 	}
 
-	batchTx, duplicates, err := s.claims.ClaimBatch(ctx, s, batch, insert)
+	batchTx, duplicates, err := s.parts.Claims.ClaimBatch(ctx, s, batch, insert)
 	if err != nil {
 		return batchResult{}, err
 	}
@@ -95,10 +95,10 @@ func (t *tx) insertOthers(ctx context.Context, others []idempotency.Claim) (allN
 	// Some drivers would keep waiting for a lock after ctx is canceled. Interrupting them makes the
 	// connection unusable.
 	stopInterrupt := drivers.Interrupt(ctx, t.conn.Conn)
-	allNew, err = t.store.claims.InsertOthers(ctx, t.conn, others, t.claimed.Mark)
+	allNew, err = t.store.parts.Claims.InsertOthers(ctx, t.conn, others, t.claimed.Mark)
 	wasInterrupted := !stopInterrupt()
 	if wasInterrupted {
-		t.store.tables.Discard(t.conn.Conn)
+		t.store.parts.Tables.Discard(t.conn.Conn)
 		return false, ctx.Err()
 	}
 	if err != nil {
@@ -109,7 +109,7 @@ func (t *tx) insertOthers(ctx context.Context, others []idempotency.Claim) (allN
 	}
 
 	// The gates tell parking which of the events have to wait behind a parked event.
-	if err := t.store.parked.CheckGates(ctx, t.conn); err != nil {
+	if err := t.store.parts.Parked.CheckGates(ctx, t.conn); err != nil {
 		return false, err
 	}
 	return true, nil

@@ -47,7 +47,7 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 func (t *tx) warnOfHotRows(ctx context.Context) {
 	inFlight := t.store.limit.InUse()
 	conn := t.conn.Conn
-	t.store.claims.WarnOfHotRows(ctx, inFlight, func(query string) claims.Row {
+	t.store.parts.Claims.WarnOfHotRows(ctx, inFlight, func(query string) claims.Row {
 		return conn.QueryRowContext(ctx, query)
 	})
 }
@@ -84,7 +84,7 @@ func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error
 func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult, error) {
 	// During a replay, Peek looks for the claim without beginning a transaction. It recognizes a
 	// replay by the consecutive duplicates that are reported to RecordInsert below.
-	record, hasStandbys, err := t.store.claims.Peek(ctx, c.SubscriberID, t.readRecord)
+	record, hasStandbys, err := t.store.parts.Claims.Peek(ctx, c.SubscriberID, t.readRecord)
 	if err != nil {
 		return claimResult{}, err
 	}
@@ -93,7 +93,7 @@ func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult
 	}
 
 	isDuplicate, err := t.beginAndInsert(ctx, c)
-	t.store.claims.RecordInsert(c.SubscriberID, isDuplicate)
+	t.store.parts.Claims.RecordInsert(c.SubscriberID, isDuplicate)
 	if err != nil {
 		_ = t.rollback(ctx) // A failed rollback closes the connection, which also rolls back.
 		return claimResult{}, err
@@ -157,7 +157,7 @@ func (t *tx) insertClaim(ctx context.Context, c idempotency.Claim) (probablyWait
 
 	// Some drivers would keep waiting for a lock after ctx is canceled.
 	stopInterrupt := drivers.Interrupt(ctx, t.conn.Conn)
-	t.claimed, err = t.store.claims.Insert(ctx, t.conn, c, t.Level)
+	t.claimed, err = t.store.parts.Claims.Insert(ctx, t.conn, c, t.Level)
 	wasInterrupted := !stopInterrupt()
 	if wasInterrupted {
 		return false, ctx.Err()
@@ -185,14 +185,14 @@ func (t *tx) prepareSession(ctx context.Context) error {
 		}
 	}
 
-	_, err := t.exec(ctx, t.store.claims.PrepareSession)
+	_, err := t.exec(ctx, t.store.parts.Claims.PrepareSession)
 	return err
 }
 
 // checkGate runs the query for the claim's gate, if it has one. The gate is parking's check for a
 // parked event with the same ordering key or event ID.
 func (t *tx) checkGate(ctx context.Context) error {
-	gate := t.store.parked.GateFrom(ctx)
+	gate := t.store.parts.Parked.GateFrom(ctx)
 	if gate == nil {
 		return nil
 	}
@@ -200,20 +200,20 @@ func (t *tx) checkGate(ctx context.Context) error {
 	// If the handler is likely to call Begin, a spare savepoint can be created for it in advance.
 	// PostgreSQL can do that in the same round trip, but only if the query has no arguments. That
 	// rules out the query for a parked event's retry.
-	canShareRoundTrip := t.store.levels.Syntax == sqltext.PostgreSQL && gate.Retry == nil
+	canShareRoundTrip := t.store.parts.Levels.Syntax == sqltext.PostgreSQL && gate.Retry == nil
 	if canShareRoundTrip && t.ExpectsBegin() {
 		savepointSQL := t.AddSpareSavepoint()
-		return t.store.parked.CheckGateAfter(ctx, t.conn, savepointSQL, gate, t.key.EventID)
+		return t.store.parts.Parked.CheckGateAfter(ctx, t.conn, savepointSQL, gate, t.key.EventID)
 	}
-	return t.store.parked.CheckGate(ctx, t.conn, t.key.EventID)
+	return t.store.parts.Parked.CheckGate(ctx, t.conn, t.key.EventID)
 }
 
 // readDuplicate reads the existing claim and rolls back.
 func (t *tx) readDuplicate(ctx context.Context) (claimResult, error) {
-	record, hasStandbys, err := t.readRecord(ctx, t.store.claims.Record)
+	record, hasStandbys, err := t.readRecord(ctx, t.store.parts.Claims.Record)
 
 	// On some databases, the query includes the ROLLBACK to save a round trip.
-	isRolledBack := err == nil && t.store.claims.RecordEndsTx
+	isRolledBack := err == nil && t.store.parts.Claims.RecordEndsTx
 	if !isRolledBack {
 		_ = t.rollback(ctx) // A failed rollback closes the connection, which also rolls back.
 	}
@@ -239,6 +239,6 @@ func (t *tx) confirmDuplicate(ctx context.Context, result claimResult) error {
 // discard closes and releases the connection after a failed claim. An earlier handler may have
 // caused the failure by changing the session, for example with SET ROLE.
 func (t *tx) discard(ctx context.Context) {
-	t.store.tables.Discard(t.conn.Conn)
+	t.store.parts.Tables.Discard(t.conn.Conn)
 	t.release(ctx)
 }

@@ -40,7 +40,7 @@ func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
 
 	// On PostgreSQL, a slow COMMIT may have been interrupted while it waited for synchronous
 	// standbys, in which case this waits for them again.
-	return t.store.tables.AwaitDurable(ctx, attempt.startedAt, t.exec)
+	return t.store.parts.Tables.AwaitDurable(ctx, attempt.startedAt, t.exec)
 }
 
 // commitAttempt describes an attempt to commit, whether or not it succeeded.
@@ -84,7 +84,7 @@ func (t *tx) commitSequentially(ctx context.Context, produced []*message.Message
 	}
 
 	attempt := commitAttempt{startedAt: time.Now(), mayHaveBeenSent: true}
-	return attempt, t.store.claims.Commit(ctx, t.conn.Conn)
+	return attempt, t.store.parts.Claims.Commit(ctx, t.conn.Conn)
 }
 
 // checkClaim returns an error if the transaction no longer holds the claim. Verify detects a
@@ -94,12 +94,12 @@ func (t *tx) checkClaim(ctx context.Context) error {
 	if err := t.claimed.Verify(ctx, t.conn); err != nil {
 		return err
 	}
-	return t.store.claims.Check(ctx, t.conn.Conn, t.claimed.Mark)
+	return t.store.parts.Claims.Check(ctx, t.conn.Conn, t.claimed.Mark)
 }
 
 func (t *tx) insertProduced(ctx context.Context, produced []*message.Message) error {
-	for _, args := range t.store.claims.ProducedArgs(t.key, t.claimed.Mark, produced) {
-		if _, err := t.conn.ExecContext(ctx, t.store.claims.Produce, args...); err != nil {
+	for _, args := range t.store.parts.Claims.ProducedArgs(t.key, t.claimed.Mark, produced) {
+		if _, err := t.conn.ExecContext(ctx, t.store.parts.Claims.Produce, args...); err != nil {
 			return err
 		}
 	}
@@ -115,7 +115,7 @@ func (t *tx) handleFailedCommit(
 	commitErr error,
 ) error {
 	t.NoteIfClosedByDriver(commitErr)
-	wasStillOpen := !t.store.claims.IsGone(ctx, t.conn.Conn)
+	wasStillOpen := !t.store.parts.Claims.IsGone(ctx, t.conn.Conn)
 	rollbackErr := t.rollback(ctx)
 
 	if errors.Is(commitErr, handlertx.ErrEnded) {
@@ -137,7 +137,7 @@ func (t *tx) handleFailedCommit(
 // itself. If the handler committed the claim, the redelivery will be skipped as a duplicate, so the
 // messages would otherwise be lost.
 func (t *tx) storeProducedSeparately(ctx context.Context, produced []*message.Message) error {
-	return tables.InTx(ctx, t.store.tables.Dialect, t.conn.Conn, func() error {
+	return tables.InTx(ctx, t.store.parts.Tables.Dialect, t.conn.Conn, func() error {
 		return t.insertProduced(ctx, produced)
 	})
 }

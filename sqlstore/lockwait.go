@@ -36,5 +36,5 @@ func (d *lockWaitDetector) observe(elapsed time.Duration) (probablyWaited bool) 
 
 // hasGapLocks reports whether a lock wait can leave an insert holding a gap lock on this database.
 func (s *Store) hasGapLocks() bool {
-	return s.levels.Syntax == sqltext.MySQL
+	return s.parts.Levels.Syntax == sqltext.MySQL
 }

@@ -37,7 +37,7 @@ type txOwner struct {
 }
 
 func (o txOwner) Syntax() sqltext.Syntax {
-	return o.store.levels.Syntax
+	return o.store.parts.Levels.Syntax
 }
 
 func (o txOwner) Owns(raw any) bool {

@@ -20,15 +20,15 @@ import (
 func (t *tx) beginPipelined(ctx context.Context, c idempotency.Claim) error {
 	statements := []drivers.Statement{
 		{Text: claims.Begin(t.Level)},
-		{Text: t.store.claims.Claim, Args: claims.Args(c), To: t.claimed.Columns()},
+		{Text: t.store.parts.Claims.Claim, Args: claims.Args(c), To: t.claimed.Columns()},
 	}
 
 	// The gate is parking's check for a parked event with the same ordering key or event ID. It's a
 	// separate statement so that it sees events that were parked while the insert was waiting for a
 	// lock.
-	gate := t.store.parked.GateFrom(ctx)
+	gate := t.store.parts.Parked.GateFrom(ctx)
 	if gate != nil {
-		query, args, dest := t.store.parked.GateQuery(gate, c.EventID)
+		query, args, dest := t.store.parts.Parked.GateQuery(gate, c.EventID)
 		statements = append(statements, drivers.Statement{Text: query, Args: args, To: []any{dest}})
 	}
 
@@ -61,8 +61,8 @@ func (t *tx) commitPipelined(ctx context.Context, produced []*message.Message) (
 
 	checkIndex := len(statements)
 	statements = append(statements, drivers.Statement{Text: claims.Check, Args: []any{t.claimed.Mark}})
-	for _, args := range t.store.claims.ProducedArgs(t.key, t.claimed.Mark, produced) {
-		statements = append(statements, drivers.Statement{Text: t.store.claims.Produce, Args: args})
+	for _, args := range t.store.parts.Claims.ProducedArgs(t.key, t.claimed.Mark, produced) {
+		statements = append(statements, drivers.Statement{Text: t.store.parts.Claims.Produce, Args: args})
 	}
 	statements = append(statements, drivers.Statement{Text: "commit"})
 

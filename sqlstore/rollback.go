@@ -19,7 +19,7 @@ func (t *tx) Rollback(ctx context.Context) error {
 		// A failed handler may have left GET_LOCK locks behind. On Vitess, a statement to release
 		// them would tie up one of a tablet's connections, so close the session instead.
 		if t.conn.IsVitess() {
-			t.store.tables.Discard(t.conn.Conn)
+			t.store.parts.Tables.Discard(t.conn.Conn)
 		}
 		t.release(ctx)
 	}
@@ -35,7 +35,7 @@ func (t *tx) Rollback(ctx context.Context) error {
 
 // rollback rolls back the transaction, and closes the connection if it isn't safe to reuse.
 func (t *tx) rollback(ctx context.Context) error {
-	err := tables.Rollback(ctx, t.store.tables.Dialect, t.conn.Conn)
+	err := tables.Rollback(ctx, t.store.parts.Tables.Dialect, t.conn.Conn)
 	if err != nil {
 		t.NoteConnectionLost()
 	}
@@ -43,7 +43,7 @@ func (t *tx) rollback(ctx context.Context) error {
 	// An earlier handler may have left a setting on the connection that would fail the next attempt
 	// too.
 	if t.MayBeDirty() {
-		t.store.tables.Discard(t.conn.Conn)
+		t.store.parts.Tables.Discard(t.conn.Conn)
 	}
 	return err
 }
@@ -52,7 +52,7 @@ func (t *tx) rollback(ctx context.Context) error {
 func (t *tx) release(ctx context.Context) {
 	// With autocommit off, the writes of the connection's next user might never commit.
 	if t.HasSetAutocommit {
-		t.store.tables.Discard(t.conn.Conn)
+		t.store.parts.Tables.Discard(t.conn.Conn)
 	}
 
 	// Only Vitess has session settings to restore. Trying is harmless if the connection was

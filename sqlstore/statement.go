@@ -44,7 +44,7 @@ var (
 // are two exceptions: MySQL rounds floats unless the statement is prepared, and lib/pq keeps the
 // state of a COPY in its prepared statement.
 func (c *conn) Prepare(text string) (driver.Stmt, error) {
-	syntax := c.store.levels.Syntax
+	syntax := c.store.parts.Levels.Syntax
 	mustPrepare := syntax == sqltext.MySQL || syntax.Effects(text).Verb == "copy"
 	return &statement{conn: c, text: text, mustPrepare: mustPrepare}, nil
 }
