@@ -23,7 +23,7 @@ func (e *Event) BeforeCommit(ctx context.Context) error {
 		return e.restartErr
 	}
 
-	e.undoCanceledSavepoints(ctx)
+	e.undoCanceledSavepointsLocked(ctx)
 	if e.fatalErr != nil {
 		return e.fatalErr
 	}

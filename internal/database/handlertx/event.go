@@ -110,7 +110,7 @@ func (e *Event) guard(ctx context.Context, from Source, call func() error) error
 			e.handler = handlerctx.From(ctx)
 		}
 
-		e.undoCanceledSavepoints(ctx)
+		e.undoCanceledSavepointsLocked(ctx)
 		if e.fatalErr != nil {
 			return e.fatalErr
 		}

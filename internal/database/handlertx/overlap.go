@@ -128,5 +128,7 @@ func (s *Savepoint) covers(writer Source) bool {
 // isRacing reports whether both s and a later savepoint that's still open have read. They share
 // their locks, so neither waited for the other, and a write could be based on an outdated read.
 func (s *Savepoint) isRacing() bool {
-	return s.hasRead && slices.ContainsFunc(s.laterSavepoints(), func(later *Savepoint) bool { return later.hasRead })
+	return s.hasRead && slices.ContainsFunc(s.laterSavepointsLocked(), func(later *Savepoint) bool {
+		return later.hasRead
+	})
 }

@@ -9,6 +9,8 @@ import (
 
 // Savepoint emulates a transaction that the handler begins on the store's DB. Unlike real
 // transactions, savepoints can interfere with each other; overlap.go explains how that's detected.
+//
+// Methods whose names end in Locked need the session's mutex, unless [Session.End] has been called.
 type Savepoint struct {
 	event   *Event
 	ctx     context.Context //nolint:containedctx // As with sql.Tx, canceling it rolls back.
@@ -87,9 +89,11 @@ func (e *Event) beginLocked(ctx context.Context, options sql.TxOptions) (*Savepo
 	// To save a round trip, the store may have created a spare savepoint along with the claim.
 	existsOnServer := e.adoptSpareSavepoint()
 	if !existsOnServer {
-		// beginSQL is used only if the event's transaction has already ended.
-		beginSQL := "set transaction isolation level " + level.String() + ";\nstart transaction"
-		if err := e.execControl(ctx, "savepoint "+s.name, beginSQL); err != nil {
+		begin := controlSQL{
+			nested:     "savepoint " + s.name,
+			standalone: "set transaction isolation level " + level.String() + ";\nstart transaction",
+		}
+		if err := e.execControlLocked(ctx, begin); err != nil {
 			return nil, err
 		}
 	}
@@ -105,12 +109,12 @@ func savepointName(number int) string {
 // Commit keeps the savepoint's writes. If that's not possible, it rolls them back, just like a
 // failed COMMIT.
 func (s *Savepoint) Commit() error {
-	return s.end(s.releaseOrUndo)
+	return s.end(s.releaseOrUndoLocked)
 }
 
 // Rollback undoes the savepoint's writes.
 func (s *Savepoint) Rollback() error {
-	return s.end(s.undo)
+	return s.end(s.undoLocked)
 }
 
 // end acquires the session's mutex and calls finish, unless the savepoint has already ended.
@@ -124,74 +128,74 @@ func (s *Savepoint) end(finish func(ctx context.Context) error) error {
 	})
 }
 
-func (s *Savepoint) releaseOrUndo(ctx context.Context) error {
+func (s *Savepoint) releaseOrUndoLocked(ctx context.Context) error {
 	if s.err != nil {
-		return s.failCommit(ctx, s.err)
+		return s.failCommitLocked(ctx, s.err)
 	}
-	if err := s.release(ctx); err != nil {
-		return s.failCommit(ctx, err)
+	if err := s.releaseLocked(ctx); err != nil {
+		return s.failCommitLocked(ctx, err)
 	}
 	return nil
 }
 
-// failCommit rolls the savepoint back and returns cause, unless the rollback fails too.
-func (s *Savepoint) failCommit(ctx context.Context, cause error) error {
-	if err := s.undo(ctx); err != nil {
+// failCommitLocked rolls the savepoint back and returns cause, unless the rollback fails too.
+func (s *Savepoint) failCommitLocked(ctx context.Context, cause error) error {
+	if err := s.undoLocked(ctx); err != nil {
 		return err
 	}
 	return cause
 }
 
-// release ends the savepoint and keeps everything that was written since it began.
-func (s *Savepoint) release(ctx context.Context) error {
+// releaseLocked ends the savepoint and keeps everything that was written since it began.
+func (s *Savepoint) releaseLocked(ctx context.Context) error {
 	if s.canDelayRelease() {
 		// Leave s on the server as a spare, for the next statement or the event's COMMIT to
 		// release. It may replace a spare savepoint that's nested in s, but releasing s releases
 		// that one too.
 		s.event.spare.name.Store(&s.name)
-		s.markEnded()
+		s.markEndedLocked()
 		return nil
 	}
 
 	releaseSQL := "release savepoint " + s.name
-	if len(s.laterSavepoints()) > 0 {
+	if len(s.laterSavepointsLocked()) > 0 {
 		// RELEASE would destroy the later savepoints as well, so only check that the transaction
 		// hasn't been aborted.
 		releaseSQL = "select 1"
 	}
-	if err := s.event.execControl(ctx, releaseSQL, "commit"); err != nil {
+	if err := s.event.execControlLocked(ctx, controlSQL{nested: releaseSQL, standalone: "commit"}); err != nil {
 		return err
 	}
 
-	s.markEnded()
+	s.markEndedLocked()
 	return nil
 }
 
-// undo ends the savepoint and discards its writes. If it returns an error, the event can no longer
-// commit.
-func (s *Savepoint) undo(ctx context.Context) error {
+// undoLocked ends the savepoint and discards its writes. If it returns an error, the event can no
+// longer commit.
+func (s *Savepoint) undoLocked(ctx context.Context) error {
 	writers := s.event.writersSince(s.firstWrite)
 
 	// A savepoint that has only read has nothing to undo, so try to release it instead, which
 	// preserves the writes from other sources.
 	if len(writers) > 0 && !s.mayHaveWritten(writers) {
-		if err := s.release(ctx); err == nil {
+		if err := s.releaseLocked(ctx); err == nil {
 			return nil
 		}
 	}
 
 	s.noteUndoneWrites(writers)
-	return s.rollBackOnServer(ctx)
+	return s.rollBackOnServerLocked(ctx)
 }
 
-// rollBackOnServer ends the savepoint and discards everything that was written since it began,
-// whatever the source.
-func (s *Savepoint) rollBackOnServer(ctx context.Context) error {
+// rollBackOnServerLocked ends the savepoint and discards everything that was written since it
+// began, whatever the source.
+func (s *Savepoint) rollBackOnServerLocked(ctx context.Context) error {
 	e := s.event
 
 	// The rollback destroys the later savepoints, so they have to be created again.
 	rollbackSQL := "rollback to savepoint " + s.name + ";\nrelease savepoint " + s.name
-	for _, later := range s.laterSavepoints() {
+	for _, later := range s.laterSavepointsLocked() {
 		rollbackSQL += ";\nsavepoint " + later.name
 		later.firstWrite = len(e.savepoints.writes)
 		if later.hasRead {
@@ -201,20 +205,20 @@ func (s *Savepoint) rollBackOnServer(ctx context.Context) error {
 	}
 
 	s.isRolledBack = true
-	s.markEnded()
-	if err := e.execControl(ctx, rollbackSQL, "rollback"); err != nil {
+	s.markEndedLocked()
+	if err := e.execControlLocked(ctx, controlSQL{nested: rollbackSQL, standalone: "rollback"}); err != nil {
 		e.fatalErr = err
 	}
 	return e.fatalErr
 }
 
-// laterSavepoints returns the open savepoints that began after s.
-func (s *Savepoint) laterSavepoints() []*Savepoint {
+// laterSavepointsLocked returns the open savepoints that began after s.
+func (s *Savepoint) laterSavepointsLocked() []*Savepoint {
 	open := s.event.savepoints.open
 	return open[slices.Index(open, s)+1:]
 }
 
-func (s *Savepoint) markEnded() {
+func (s *Savepoint) markEndedLocked() {
 	s.err = sql.ErrTxDone
 	if err := s.ctx.Err(); err != nil {
 		s.err = err
@@ -224,32 +228,42 @@ func (s *Savepoint) markEnded() {
 	e.savepoints.open = slices.DeleteFunc(e.savepoints.open, func(open *Savepoint) bool { return open == s })
 }
 
-// execControl begins or ends one of the handler's transactions, normally by executing savepointSQL.
-// If a stored procedure has committed the event's transaction, there's nothing left to nest in, so
-// it executes transactionSQL instead.
-func (e *Event) execControl(ctx context.Context, savepointSQL, transactionSQL string) error {
+// controlSQL holds the two ways to begin or end one of the handler's transactions.
+type controlSQL struct {
+	// nested uses a savepoint in the event's transaction, which is the normal case.
+	nested string
+
+	// standalone uses a real transaction. It's needed once a stored procedure has committed the
+	// event's transaction, since there's nothing left to nest in.
+	standalone string
+}
+
+// execControlLocked executes control.nested, or control.standalone if the event's transaction has
+// ended.
+func (e *Event) execControlLocked(ctx context.Context, control controlSQL) error {
 	if err := e.ReleaseSpareSavepoint(ctx); err != nil {
 		return err
 	}
 
 	if e.hasEnded {
-		return e.conn.Control(ctx, transactionSQL)
+		return e.conn.Control(ctx, control.standalone)
 	}
-	return e.conn.Control(ctx, savepointSQL)
+	return e.conn.Control(ctx, control.nested)
 }
 
-// undoCanceledSavepoints rolls back the savepoints whose context is done, and sets e.fatalErr if
-// that fails. database/sql would roll them back too, but in the background, where it could undo the
-// handler's later statements or arrive after the commit.
-func (e *Event) undoCanceledSavepoints(ctx context.Context) {
-	// Going backward is safe although undo removes s, since that only moves the later entries.
+// undoCanceledSavepointsLocked rolls back the savepoints whose context is done, and sets e.fatalErr
+// if that fails. database/sql would roll them back too, but in the background, where it could undo
+// the handler's later statements or arrive after the commit.
+func (e *Event) undoCanceledSavepointsLocked(ctx context.Context) {
+	// Going backward is safe although undoLocked removes s, since that only moves the later
+	// entries.
 	for _, s := range slices.Backward(e.savepoints.open) {
 		if e.fatalErr != nil {
 			return
 		}
 		if s.ctx.Err() != nil {
 			e.noteCanceled(s.ctx) //nolint:contextcheck // The savepoint's context is the canceled one.
-			e.fatalErr = s.undo(context.WithoutCancel(ctx))
+			e.fatalErr = s.undoLocked(context.WithoutCancel(ctx))
 		}
 	}
 }

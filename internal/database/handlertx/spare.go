@@ -107,7 +107,7 @@ func (e *Event) adoptSpareSavepoint() bool {
 func (s *Savepoint) canDelayRelease() bool {
 	e := s.event
 	mightFail := e.releaseHazards != s.hazardsAtBegin || e.mayHaveEnded.Load() || e.usage.isBypassed.Load()
-	return !mightFail && len(s.laterSavepoints()) == 0 && e.conn.MayDelayRelease()
+	return !mightFail && len(s.laterSavepointsLocked()) == 0 && e.conn.MayDelayRelease()
 }
 
 // updateExpectsBegin sets what [Event.ExpectsBegin] predicts for the subscriber's next event.
