@@ -22,6 +22,8 @@ var _ parked.Hooks = (*messageHooks)(nil)
 // The middleware runs on another goroutine and may outlast the worker. So once the message is
 // delivered, only the atomic fields and those guarded by mu may change.
 type messageHooks struct {
+	retryState
+
 	sub   *subscription
 	event parked.Event
 	notes parked.Notes
@@ -41,6 +43,21 @@ type messageHooks struct {
 	// unsavedVerdict is the most recent verdict that Park failed to save.
 	unsavedVerdict atomic.Pointer[parked.Verdict]
 
+	// mu guards the fields below, and the closing of begun and ended.
+	mu sync.Mutex
+
+	// owner is the first message that was passed to Begin.
+	owner *message.Message
+
+	status deliveryStatus
+
+	// publishErr is the error from publishing the messages that a retry returned.
+	publishErr error
+}
+
+// retryState is the part of [messageHooks] that only the retry of a parked event uses. It's zero
+// for a message from the broker.
+type retryState struct {
 	// retry is the event as it was leased, or nil if the message comes from the broker.
 	retry *parked.Leased
 
@@ -55,17 +72,6 @@ type messageHooks struct {
 
 	// missedPermit reports whether a retry's latest attempt was canceled in AwaitPermit.
 	missedPermit atomic.Bool
-
-	// mu guards the fields below, and the closing of begun and ended.
-	mu sync.Mutex
-
-	// owner is the first message that was passed to Begin.
-	owner *message.Message
-
-	status deliveryStatus
-
-	// publishErr is the error from publishing the messages that a retry returned.
-	publishErr error
 }
 
 // deliveryStatus is what has happened to an event during one delivery.
@@ -120,7 +126,8 @@ func (h *messageHooks) AwaitPermit(ctx context.Context, subscriberID string) (re
 	return release, err
 }
 
-// Identify implements [parked.Hooks].
+// Identify implements [parked.Hooks]. It may only be called for a retry, and panics for a message
+// from the broker, which has no row to update.
 func (h *messageHooks) Identify(ctx context.Context, eventID string, fingerprint []byte) error {
 	row := h.currentRow()
 	if row.EventID == eventID {
@@ -186,7 +193,7 @@ func (h *messageHooks) checkSubscriberID(subscriberID string) error {
 }
 
 // currentRow returns the leased event with the event ID that its row has now, which the table needs
-// in order to recognize it.
+// in order to recognize it. h.retry must not be nil.
 func (h *messageHooks) currentRow() parked.Leased {
 	row := *h.retry
 	if eventID := h.savedEventID.Load(); eventID != nil {
