@@ -2,6 +2,7 @@ package operator
 
 import (
 	"context"
+	"slices"
 
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
@@ -125,6 +126,13 @@ const (
 
 func (a action) needsID() bool {
 	return a.kind != kindAllParked && a.kind != kindHandler
+}
+
+// ownerIsHandler reports whether [changeRequest.Owner] is a subscriber ID for this action, rather
+// than the name of a call or an outbox.
+func (a action) ownerIsHandler() bool {
+	handlerKinds := []targetKind{kindEvent, kindParked, kindGroup, kindKey, kindAllParked, kindHandler}
+	return slices.Contains(handlerKinds, a.kind)
 }
 
 // usesToken reports whether the action changes a set of events that can grow, and so needs a token

@@ -13,8 +13,9 @@ func logChange(ctx context.Context, store Store, user string, req changeRequest,
 		level = slog.LevelError
 	}
 
+	// "of" is the handler, call or outbox that the target belongs to, as in the web UI's URLs.
 	args := []any{"user", user, "action", req.ActionName, "of", req.Owner, "id", req.ID, "error", err}
-	if kind := actions[req.ActionName].kind; kind != kindCall && kind != kindOutbox {
+	if actions[req.ActionName].ownerIsHandler() {
 		args = append(args, "subscriber", req.Owner)
 	}
 	args = append(args, details...)

@@ -80,7 +80,7 @@ func (c *cli) printQuestion(typed changeRequest, prepared *change) {
 // askForYes reports whether the user types "yes". It returns false if the input is empty or ctx is
 // canceled, for example by Ctrl+C.
 func (c *cli) askForYes(ctx context.Context) bool {
-	fmt.Fprint(c.out, "Type yes to continue: ")
+	fmt.Fprintf(c.out, "Type yes to continue: ")
 
 	// A read can't be canceled, so it runs in a goroutine that may outlive this call.
 	replies := make(chan string, 1)

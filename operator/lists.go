@@ -12,7 +12,8 @@ const (
 	firstPageNumber = 1
 	maxPageNumber   = 10_000
 
-	// perPage is how many items of each list appear on one page.
+	// perPage is how many items of each list appear on one page. It must divide [maxParked] evenly,
+	// or [lists.ReachesParkedLimit] is never true.
 	perPage = 20
 
 	// maxItems is how many items are read beyond the current page, in order to count and search
@@ -101,7 +102,8 @@ func (l *lists) maxLength() int {
 }
 
 // ReachesParkedLimit reports whether the current page reaches [maxParked], in which case there may
-// be parked events that no page shows.
+// be parked events that no page shows. It looks for a page that ends exactly at the limit, so
+// maxParked must be a multiple of [perPage].
 func (l *lists) ReachesParkedLimit() bool {
 	showsParked := len(l.ShownParked()) > 0 || len(l.ShownParkedGroups()) > 0
 	return showsParked && l.page*perPage == maxParked

@@ -7,11 +7,18 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
-// lookupResult is what a [finder] found, ready for display. Each kind of lookup sets only the
-// fields that apply to it.
+// lookupResult is what a [finder] found, ready for display. It has optional sections, which are
+// shown if they're set. Every lookup sets Text and Lists, and the rest depends on the lookup:
+//
+//	Lookup               Text                      Other fields
+//	search               the search text           exactMatch, Unfinished, Matches
+//	lookupExact          the event's or call's ID  exactMatch
+//	lookupParked         the event's ID or number  exactMatch
+//	lookupGroup          the handler's name or ID  ParkedGroup, FailedGroup
+//	lookupHandler        the subscriber ID         IsHandler
+//	lookupOutboxMessage  the outbox's name         OutboxMessage
 type lookupResult struct {
-	// Text names the subject of the lookup. It's usually the ID or search text that the user
-	// entered.
+	// Text names the subject of the lookup, and is the result's title.
 	Text string
 
 	// IsHandler is true if Text is a subscriber ID, and Lists has that handler's audit records.
@@ -39,6 +46,7 @@ type lookupResult struct {
 // NotFound explains an empty result. It returns "" if something was found, or if a failed query may
 // have missed something.
 func (r *lookupResult) NotFound() string {
+	// A group needs no check of its own, since its members are in Lists and count as related.
 	hasSubject := r.exists() || r.OutboxMessage != nil
 	hasRelated := !r.Matches.isEmpty() || r.Lists.maxLength() > 0
 

@@ -12,7 +12,7 @@ import (
 )
 
 // maxParked is the most events or groups that one query on the parking table returns. web_page.html
-// quotes this value.
+// quotes this value, and [lists.ReachesParkedLimit] needs it to be a multiple of [perPage].
 const maxParked = 1000
 
 // queryParking runs query on the store's parking table. Parking is optional, so it isn't an error

@@ -109,6 +109,7 @@ func raceToBegin(t *testing.T, store callStore, intent idempotency.CallIntent) s
 			call := intent
 			call.Holder = fmt.Sprint(i)
 
+			// require can't be used outside the test's goroutine, so an error is only counted here.
 			record, err := store.BeginCall(timeoutCtx(t), call)
 			if err != nil || record == nil {
 				notDenied <- call.Holder
@@ -138,6 +139,7 @@ func testCallRepeat(t *testing.T, store callStore) {
 	call.Repeat = time.Hour
 	requireBegun(t, store, call)
 	call.Request = []byte(`{"amount":2}`)
+	//nolint:testifylint // The request must match byte for byte.
 	require.Equal(t, sampleRequest, string(requireDenied(t, store, call).Request))
 }
 
@@ -203,6 +205,7 @@ func testOpenCalls(t *testing.T, store callStore) {
 		var keys []string
 		for _, call := range calls {
 			require.True(t, call.IsUnderWay)
+			//nolint:testifylint // The request must match byte for byte.
 			require.Equal(t, sampleRequest, string(call.Request))
 			keys = append(keys, call.String())
 		}

@@ -58,6 +58,10 @@ func (l *Listener) checkDuplicateStreak(result event.Result) {
 
 // failureStreak is the set of events that have failed since a handler's last success. Using a set
 // keeps redeliveries from being counted again.
+//
+// The streak is approximate under concurrency, because the set and its size aren't updated
+// together. A failure that races with a reset may be missed or counted twice, which only affects
+// the warning.
 type failureStreak struct {
 	eventIDs sync.Map
 	size     atomic.Int32
