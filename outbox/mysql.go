@@ -211,8 +211,7 @@ func (m mySQL) delete(ctx context.Context, q querier, published []rowID) error {
 	// The join forces primary key lookups. With IN, the server may scan and lock the whole table,
 	// and wait for handlers that haven't committed yet. The table has no alias because that would
 	// require a default database.
-	const query = "delete {table} from (%s) published " +
-		"straight_join {table} force index (primary) on {table}.id = published.id and %s = stamp"
+	const query = `delete {table} from (%s) published straight_join {table} force index (primary) on {table}.id = published.id and %s = stamp`
 
 	rows := make([]string, len(published))
 	for i, id := range published {

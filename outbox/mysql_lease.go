@@ -13,8 +13,7 @@ import (
 func (m mySQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
 	const (
 		lockQuery = "select held_until <= utc_timestamp(6) from {table}_lease for update"
-		takeQuery = "update {table}_lease set message_id = %d, held_until = utc_timestamp(6) + interval %d second " +
-			"where id = 1"
+		takeQuery = `update {table}_lease set message_id = %d, held_until = utc_timestamp(6) + interval %d second where id = 1`
 	)
 
 	var isFree bool
@@ -37,8 +36,7 @@ func (m mySQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, error
 }
 
 func (m mySQL) setLease(ctx context.Context, q querier, holder int64, ttl time.Duration) error {
-	const query = "update {table}_lease set held_until = utc_timestamp(6) + interval %d second " +
-		"where id = 1 and message_id = %d"
+	const query = `update {table}_lease set held_until = utc_timestamp(6) + interval %d second where id = 1 and message_id = %d`
 	return execute(ctx, q, m.expand(query, int(ttl.Seconds()), holder))
 }
 

@@ -17,14 +17,11 @@ const (
 			lock_wait_timeout = 5, wait_timeout = 10, sql_safe_updates = 0, timestamp = default`
 
 	// mySQLSaveSettings copies the settings into user variables.
-	mySQLSaveSettings = "set @idempotency_lock_wait = @@lock_wait_timeout, " +
-		"@idempotency_wait = @@wait_timeout, " +
-		"@idempotency_safe = @@sql_safe_updates"
+	mySQLSaveSettings = `set @idempotency_lock_wait = @@lock_wait_timeout, @idempotency_wait = @@wait_timeout, @idempotency_safe = @@sql_safe_updates`
 
 	// mySQLRestoreSettings restores the saved settings for the next handler that uses the
 	// connection.
-	mySQLRestoreSettings = "set lock_wait_timeout = @idempotency_lock_wait, " +
-		"wait_timeout = @idempotency_wait, sql_safe_updates = @idempotency_safe"
+	mySQLRestoreSettings = `set lock_wait_timeout = @idempotency_lock_wait, wait_timeout = @idempotency_wait, sql_safe_updates = @idempotency_safe`
 )
 
 // Depending on the session's completion_type, a plain COMMIT or ROLLBACK could begin another

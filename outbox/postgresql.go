@@ -37,19 +37,12 @@ func migratePostgreSQL(ctx context.Context, db *sql.DB, cfg config) error {
 // update some columns but not the one that holds the lease. It finds the table ($1) through the
 // catalog, because a cast to regclass would need privileges.
 // parse_ident splits $1 into the schema and the table's own name.
-const pgInspectQuery = `select current_database(), ` + pgPayloadType + `,
-		` + pgCannotLease + `
+const pgInspectQuery = `select current_database(), coalesce(max(atttypid::regtype::text) filter (where attname = 'payload'), 'bytea'),
+		bool_or(attname = 'metadata' and has_any_column_privilege(attrelid, 'update') and not has_column_privilege(attrelid, attnum, 'update'))
 	from pg_attribute join pg_class c on c.oid = attrelid join pg_namespace n on n.oid = relnamespace
 	where nspname = (parse_ident($1))[1]::name and relname = (parse_ident($1))[2]::name`
 
 // These expressions aggregate over the table's columns in pg_attribute.
-const (
-	pgPayloadType = `coalesce(max(atttypid::regtype::text) filter (where attname = 'payload'), 'bytea')`
-
-	pgCannotLease = `bool_or(attname = 'metadata' ` +
-		`and has_any_column_privilege(attrelid, 'update') ` +
-		`and not has_column_privilege(attrelid, attnum, 'update'))`
-)
 
 func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
 	schema, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), cfg.schema, cfg.migrationSet)
@@ -82,8 +75,7 @@ func (p postgreSQL) tableName() string {
 // pgLocationColumns selects a [location]. It identifies the server by its start time in
 // microseconds, because copies of a server share their system identifier, and some providers hide
 // it.
-const pgLocationColumns = "(extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, " +
-	"current_database()::text"
+const pgLocationColumns = `(extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text`
 
 // pgInsertQuery stores messages and returns their location. $1 is the outbox's database and $2 its
 // table.
@@ -207,8 +199,7 @@ func (p postgreSQL) load(ctx context.Context, q querier, offsets []int64) ([]sto
 
 // pgDeleteQuery deletes messages, given comma-separated lists of their offsets ($1) and stamps
 // ($2).
-const pgDeleteQuery = `delete from {table} where ` + pgOffsetInList +
-	` and {stamp} = any (string_to_array($2::text, ',')::bigint[])`
+const pgDeleteQuery = `delete from {table} where ` + pgOffsetInList + ` and {stamp} = any (string_to_array($2::text, ',')::bigint[])`
 
 func (p postgreSQL) delete(ctx context.Context, q querier, published []rowID) error {
 	offsets, stamps := joinRowIDs(published)

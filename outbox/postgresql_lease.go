@@ -39,8 +39,7 @@ const pgTakeBatchQuery = `with next as (` + pgBatchCandidates + `
 
 // pgBatchCandidates selects the first $2 messages, with a running total of their sizes.
 const pgBatchCandidates = `
-		select "offset", {stamp} as stamp, payload, {isLeased} as is_leased, ` +
-	`sum({payloadSize}) over (order by "offset") as size
+		select "offset", {stamp} as stamp, payload, {isLeased} as is_leased, sum({payloadSize}) over (order by "offset") as size
 		from (select * from {table} order by "offset" limit $2) first`
 
 // pgLeaseFirstCandidate puts the lease on the first candidate. If any candidate is already leased,
@@ -95,8 +94,7 @@ func (p postgreSQL) holdLease(ctx context.Context, q querier, owner int64) (bool
 	// The query updates nothing if any of the first $2 messages is leased to someone other than $3.
 	const query = `with next as (select "offset", metadata from {table} order by "offset" limit $2)
 	update {table} set metadata = ({newLease}::jsonb || jsonb_build_object('owner', $3::text))::json
-	where "offset" = (select min("offset") from next ` +
-		`having not bool_or({isLeased} and metadata ->> 'owner' is distinct from $3))`
+	where "offset" = (select min("offset") from next having not bool_or({isLeased} and metadata ->> 'owner' is distinct from $3))`
 
 	// Wait for the lock, or the owner would lose its lease whenever another instance happened to be
 	// polling.

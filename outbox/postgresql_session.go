@@ -24,8 +24,7 @@ import (
 const pgBeginQuery = `begin read write, isolation level read committed;
 	set local enable_seqscan = off; set local enable_sort = off; set local jit = off;
 	select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local');
-	set local statement_timeout = 0; set local lock_timeout = '5s'; set local bytea_output = 'hex'; ` +
-	`select ` + tables.KeepAlive
+	set local statement_timeout = 0; set local lock_timeout = '5s'; set local bytea_output = 'hex'; select ` + tables.KeepAlive
 
 func (postgreSQL) begin(ctx context.Context, conn *sql.Conn) error {
 	return execute(ctx, conn, pgBeginQuery)

@@ -216,6 +216,7 @@ func splitByTransaction(messages []*message.Message) (transactional, direct []*m
 // returned. The user's transaction middleware may have left a finished transaction in the context
 // of such a message.
 func isDeadLetterAfterHandler(ctx context.Context, msg *message.Message) bool {
+	//nolint:contextcheck // IsDeadLetter uses the message's own context.
 	return compat.IsDeadLetter(msg) && !handlerctx.From(ctx).IsRunning()
 }
 

@@ -186,8 +186,7 @@ func (v vitess) load(ctx context.Context, q querier, offsets []int64) ([]storedM
 func (v vitess) delete(ctx context.Context, q querier, published []rowID) error {
 	// The index hint prevents a table scan, which would wait for handlers that haven't committed
 	// yet.
-	const query = "delete /*+ index(%s primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ " +
-		"from {table} where id in (%s) and %s in (%s)"
+	const query = `delete /*+ index(%s primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from {table} where id in (%s) and %s in (%s)`
 
 	unqualifiedTable := strings.TrimPrefix(v.table, v.schema)
 	offsets, stamps := joinRowIDs(published)

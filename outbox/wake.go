@@ -73,7 +73,7 @@ func (o *Outbox) wakeAfterCommit(ctx context.Context, loc location) {
 	}
 
 	if f := runningForwarders.find(o, loc); f != nil {
-		handler.WakeAfterCommit(f.waker) //nolint:contextcheck // The handler is the context.
+		handler.WakeAfterCommit(f.waker)
 	}
 }
 

@@ -19,8 +19,7 @@ const (
 
 // RestoreSynchronousCommit is a PostgreSQL expression that makes the current transaction's commit
 // wait for the disk and any synchronous standbys, even if the session has turned that off.
-const RestoreSynchronousCommit = `case when current_setting('synchronous_commit') in ('off', 'local') ` +
-	`then set_config('synchronous_commit', 'on', true) end`
+const RestoreSynchronousCommit = `case when current_setting('synchronous_commit') in ('off', 'local') then set_config('synchronous_commit', 'on', true) end`
 
 // awaitStandbysQuery writes an empty message to the WAL, which requires no privileges. Its commit
 // waits for the standbys to receive everything written before it. It returns no row if the server

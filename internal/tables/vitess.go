@@ -83,9 +83,9 @@ func (d Vitess) On(conn *sql.Conn) Conn {
 // Begin implements [Dialect]. The transaction may span shards, because the failure log's count of
 // dropped failures can be on a different shard from the failures themselves.
 func (d Vitess) Begin(ctx context.Context, conn *sql.Conn) error {
-	const begin = "set transaction_mode = 'multi';\n" +
-		"set session transaction isolation level read committed;\n" +
-		"start transaction read write"
+	const begin = `set transaction_mode = 'multi';
+set session transaction isolation level read committed;
+start transaction read write`
 
 	_, err := d.On(conn).ExecContext(ctx, begin)
 	return err

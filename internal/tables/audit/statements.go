@@ -49,8 +49,7 @@ var (
 
 func buildStatements(fill tables.Filler) Statements {
 	const (
-		selectChanges = "select subscriber_id, event_id, position, changed_by, action, {time} " +
-			"from {schema}idempotency_change"
+		selectChanges = `select subscriber_id, event_id, position, changed_by, action, {time} from {schema}idempotency_change`
 
 		fromOldChanges = "from {schema}idempotency_change where subscriber_id = $1 and changed_at < {cutoff}"
 
@@ -61,8 +60,7 @@ func buildStatements(fill tables.Filler) Statements {
 	)
 
 	return Statements{
-		insertChanges: fill("insert into {schema}idempotency_change " +
-			"({shardColumn}changed_at, event_id, id, subscriber_id, changed_by, action, position) values "),
+		insertChanges: fill(`insert into {schema}idempotency_change ({shardColumn}changed_at, event_id, id, subscriber_id, changed_by, action, position) values `),
 
 		// In sharded tables, all entries have the shard key '0'.
 		changeValues: fill("({ifSharded '0', }{now}, ?, ?, ?, ?, ?, ?)"),
@@ -77,8 +75,7 @@ func buildStatements(fill tables.Filler) Statements {
 				where {ifSharded shard_key = '0' and }subscriber_id = $1 order by changed_at desc limit $2`),
 
 		// This returns 0 or 1, and stops at the first old entry.
-		anyOldChange: fill("select count(*) from " +
-			"(select id " + fromOldChanges + " order by changed_at limit 1) oldest limit 1"),
+		anyOldChange: fill(`select count(*) from (select id ` + fromOldChanges + " order by changed_at limit 1) oldest limit 1"),
 
 		purgeChanges: fill("delete " + fromOldChanges + "{batchLimit}"),
 	}

@@ -40,16 +40,17 @@ const (
 	// mySQLEpoch is 1970-01-01, in the numeric form of a date.
 	mySQLEpoch = `19700101`
 
-	// mySQLUnixMicros is the current Unix time in microseconds. A handler may have set the
-	// session's clock, so the second term corrects it with SYSDATE, which ignores that clock.
-	mySQLUnixMicros = `(timestampdiff(microsecond, ` + mySQLEpoch + `, utc_timestamp(6)) + ` +
-		`timestampdiff(microsecond, now(6), sysdate(6)))`
-
-	// mySQLClaimedAt evaluates to the current time, and sets the ID that [decodeInsertID] unpacks
-	// as a side effect. LAST_INSERT_ID returns its argument, so halving the result gives the time
-	// back.
+	// mySQLClaimedAt evaluates to the current time, and reports it to the client as a side effect.
+	//
+	// MySQL has no RETURNING, but its response to every INSERT includes an ID that the statement
+	// can set. Using that takes a third less time than following up with a SELECT. The ID is twice
+	// the claim's Unix time in microseconds, plus one if the session needs setup; [decodeInsertID]
+	// unpacks it. LAST_INSERT_ID returns its argument, so halving the result gives the time back.
+	//
+	// A handler may have set the session's clock, so the second TIMESTAMPDIFF corrects the time
+	// with SYSDATE, which ignores that clock.
 	mySQLClaimedAt = `cast(` + mySQLEpoch + ` as datetime(6)) + interval last_insert_id(
-				2 * ` + mySQLUnixMicros + ` + ({sessionNeedsSetup})
+				2 * (timestampdiff(microsecond, ` + mySQLEpoch + `, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + ({sessionNeedsSetup})
 			) div 2 microsecond`
 
 	// mySQLKeyList has a row for each key in the [tables.KeyList] $1. The row of NULLs only names
@@ -68,8 +69,7 @@ func (mySQL) statements(fill tables.Filler) Statements {
 		// READ WRITE is needed because a handler may have left the session read-only.
 		Claim: fill(`start transaction read write;
 			savepoint idempotency_claim;
-			insert into {schema}idempotency_claim `+
-			`({shardColumn}subscriber_id, event_id, topic, fingerprint, claimed_at)
+			insert into {schema}idempotency_claim ({shardColumn}subscriber_id, event_id, topic, fingerprint, claimed_at)
 			values ({shardValue}$1, $2, $3, $4, `+mySQLClaimedAt+`)`,
 			"shardColumn", "shardValue", "sessionNeedsSetup"),
 
@@ -80,28 +80,23 @@ func (mySQL) statements(fill tables.Filler) Statements {
 		Record: fill(`{rollback};
 			select concat(c.claimed_at), c.topic, c.fingerprint, p.uuid, p.metadata, p.payload, 0
 			from {schema}idempotency_claim c
-			left join {schema}idempotency_produced_message p force index (primary) `+
-			`on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
-			{ifSharded and p.shard_key = c.shard_key }`+
-			`where {onShard c.}c.subscriber_id = $1 and c.event_id = $2 `+mySQLAllRows,
+			left join {schema}idempotency_produced_message p force index (primary) on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
+			{ifSharded and p.shard_key = c.shard_key }where {onShard c.}c.subscriber_id = $1 and c.event_id = $2 `+mySQLAllRows,
 			"rollback", "ifSharded", "onShard"),
 		RecordEndsTx: true,
 
-		ClaimOthers: fill(`insert into {schema}idempotency_claim ` +
-			`(subscriber_id, event_id, topic, fingerprint, claimed_at) values $1`),
+		ClaimOthers: fill(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values $1`),
 
 		records: fill(`select c.event_id, concat(c.claimed_at), c.topic, c.fingerprint, (
 				select 1 from {schema}idempotency_produced_message p force index (primary)
 				where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id limit 1
 			) is not null, 0
 			from ` + mySQLKeyList + ` list
-			straight_join {schema}idempotency_claim c force index (primary) ` +
-			`where c.subscriber_id = subscriber and c.event_id = event ` + mySQLAllRows),
+			straight_join {schema}idempotency_claim c force index (primary) where c.subscriber_id = subscriber and c.event_id = event ` + mySQLAllRows),
 
 		// This is an upsert because the store inserts the messages again if it turns out that the
 		// handler ended the transaction.
-		Produce: fill(`insert into {schema}idempotency_produced_message ` +
-			`(subscriber_id, event_id, position, uuid, metadata, payload)
+		Produce: fill(`insert into {schema}idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
 			select $1, $2, $3, p.uuid, p.metadata, p.payload
 			from (select $4 as uuid, $5 as metadata, $6 as payload) p, {schema}idempotency_claim
 			where subscriber_id = $1 and event_id = $2 and claimed_at = cast($7 as datetime(6))
@@ -117,8 +112,7 @@ func (mySQL) statements(fill tables.Filler) Statements {
 		// from deleting their messages.
 		deleteProduced: fill(`delete {ifSharded /*vt+ MULTI_SHARD_AUTOCOMMIT */ }{schema}idempotency_produced_message
 			from `+mySQLKeyList+` published
-			straight_join {schema}idempotency_produced_message force index (primary) `+
-			`where subscriber_id = subscriber and event_id = event`,
+			straight_join {schema}idempotency_produced_message force index (primary) where subscriber_id = subscriber and event_id = event`,
 			"ifSharded"),
 	}
 }
@@ -166,11 +160,8 @@ func execMySQLClaim(ctx context.Context, conn tables.Conn, query string, args []
 	return decodeInsertID(id), nil
 }
 
-// decodeInsertID unpacks the results of [Statements.Claim].
-//
-// MySQL has no RETURNING, but its response to every INSERT includes an ID that the statement can
-// set. Using that takes a third less time than following up with a SELECT. The ID is twice the
-// claim's Unix time in microseconds, plus one if the session needs setup.
+// decodeInsertID unpacks the ID that [mySQLClaimedAt] sets: the lowest bit says whether the session
+// needs setup, and the rest is the time.
 func decodeInsertID(id int64) mySQLClaimResult {
 	return mySQLClaimResult{
 		claimedAt:         time.UnixMicro(id / 2).UTC(),

@@ -20,8 +20,7 @@ const (
 
 // ownRoutinesReadQuery reports whether any trigger or function in the current database may read.
 const ownRoutinesReadQuery = `select
-		exists (select 1 from information_schema.triggers ` +
-	`where event_object_schema = database() and ` + triggerReads + `) or
+		exists (select 1 from information_schema.triggers where event_object_schema = database() and ` + triggerReads + `) or
 		exists (select 1 from information_schema.routines where routine_schema = database() and ` + functionReads + `)`
 
 // ownViewsQuery lists the views in the current database.
@@ -33,8 +32,7 @@ const ownViewsQuery = `select table_name from information_schema.views where tab
 // name.
 const readingDatabasesQuery = `select event_object_schema from information_schema.triggers where ` + triggerReads + `
 		union all select routine_schema from information_schema.routines where ` + functionReads + `
-		union all select table_schema from information_schema.views ` +
-	`where table_schema not in ('mysql', 'sys', coalesce(database(), ''))`
+		union all select table_schema from information_schema.views where table_schema not in ('mysql', 'sys', coalesce(database(), ''))`
 
 func (mySQL) readLevels(
 	ctx context.Context, db *sql.DB, named map[string]sql.IsolationLevel,

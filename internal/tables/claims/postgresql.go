@@ -35,11 +35,7 @@ const (
 	pgMatchesKey = `subscriber_id = k ->> 0 and event_id = k ->> 1`
 
 	// pgHasMessages is true if claim c has stored messages.
-	pgHasMessages = `exists (select from {schema}idempotency_produced_message ` +
-		`where subscriber_id = c.subscriber_id and event_id = c.event_id offset 0)`
-
-	// pgMessageList zips the arrays from [Table.ProducedArgs] into rows, which n numbers from 1.
-	pgMessageList = `unnest($4::text[], $5::bytea[], $6::bytea[]) with ordinality p (uuid, metadata, payload, n)`
+	pgHasMessages = `exists (select from {schema}idempotency_produced_message where subscriber_id = c.subscriber_id and event_id = c.event_id offset 0)`
 )
 
 // statements implements [dialect].
@@ -51,21 +47,18 @@ func (postgreSQL) statements(fill tables.Filler) Statements {
 	record := fill(`select to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'),
 			p.uuid, encode(p.metadata, 'base64'), encode(p.payload, 'base64'), ` + pgHasStandbys + `
 		from {schema}idempotency_claim c
-		left join {schema}idempotency_produced_message p ` +
-		`on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
+		left join {schema}idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 		where c.subscriber_id = $1 and c.event_id = $2`)
 
 	return Statements{
 		// The last column is true until PrepareSession has run, and again after a RESET ALL.
-		Claim: fill(`insert into {schema}idempotency_claim ` +
-			`(subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
+		Claim: fill(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
 			on conflict (subscriber_id, event_id) do nothing
 			returning to_json(claimed_at)::text, coalesce(current_setting('idempotency.encoding', true), '') = ''`),
 
 		// This saves the client encoding for Check to restore, and enables keepalives. Doing so in
 		// every Claim would account for a tenth of the time that a duplicate takes.
-		PrepareSession: `select set_config('idempotency.encoding', current_setting('client_encoding'), false), ` +
-			tables.KeepAlive,
+		PrepareSession: `select set_config('idempotency.encoding', current_setting('client_encoding'), false), ` + tables.KeepAlive,
 
 		ClaimOthers: fill(`insert into {schema}idempotency_claim (subscriber_id, topic, event_id, fingerprint)
 			select $1, $2, id, nullif(fingerprint, '') from unnest($3::text[], $4::bytea[]) other (id, fingerprint)
@@ -81,10 +74,10 @@ func (postgreSQL) statements(fill tables.Filler) Statements {
 		Record: record + " order by p.position",
 		peek:   record + " and current_setting('transaction_read_only') = 'off' order by p.position",
 
-		Produce: fill(`insert into {schema}idempotency_produced_message ` +
-			`(subscriber_id, event_id, position, uuid, metadata, payload)
+		// UNNEST zips the arrays from [Table.ProducedArgs] into rows, which n numbers from 1.
+		Produce: fill(`insert into {schema}idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
 			select $1, $2, cast($3 as integer) + p.n, p.uuid, p.metadata, p.payload
-			from ` + pgMessageList + `, {schema}idempotency_claim
+			from unnest($4::text[], $5::bytea[], $6::bytea[]) with ordinality p (uuid, metadata, payload, n), {schema}idempotency_claim
 			where subscriber_id = $1 and event_id = $2 and claimed_at = $7`),
 		produceSize: 100,
 
@@ -104,26 +97,20 @@ func (postgreSQL) statements(fill tables.Filler) Statements {
 // table.
 const pgSelfWait = `select waiting.query, own.query
 			from pg_stat_activity own
-			join pg_stat_activity waiting on waiting.datid = own.datid ` +
-	`and waiting.client_addr is not distinct from own.client_addr
+			join pg_stat_activity waiting on waiting.datid = own.datid and waiting.client_addr is not distinct from own.client_addr
 				and waiting.wait_event_type = 'Lock' and waiting.query_start > own.state_change
-			where own.xact_start = $1 and own.state = 'idle in transaction' ` +
-	`and own.pid = any(pg_blocking_pids(waiting.pid))
+			where own.xact_start = $1 and own.state = 'idle in transaction' and own.pid = any(pg_blocking_pids(waiting.pid))
 				and not exists (select from pg_locks l
-					where l.pid = waiting.pid and l.relation = to_regclass('{schema}idempotency_claim') ` +
-	`and l.mode = 'RowExclusiveLock')
+					where l.pid = waiting.pid and l.relation = to_regclass('{schema}idempotency_claim') and l.mode = 'RowExclusiveLock')
 			limit 1`
 
 // pgRowWaits is [Statements.rowWaits]. It recognizes event transactions by the RowExclusiveLock
 // that their insert takes on the claim table. Statements about claims or parked events don't count
 // as waiting, since it's normal for a duplicate to wait for a claim.
-const pgRowWaits = `select count(*), count(*) filter (where waits), ` +
-	`coalesce(mode() within group (order by query) filter (where waits), '') from (
-				select query, wait_event in ('tuple', 'transactionid') ` +
-	`and query !~ 'idempotency_(claim|parked)' as waits
+const pgRowWaits = `select count(*), count(*) filter (where waits), coalesce(mode() within group (order by query) filter (where waits), '') from (
+				select query, wait_event in ('tuple', 'transactionid') and query !~ 'idempotency_(claim|parked)' as waits
 				from pg_stat_activity where datname = current_database() and pid = any(array(
-					select pid from pg_locks ` +
-	`where relation = to_regclass('{schema}idempotency_claim') and mode = 'RowExclusiveLock'))
+					select pid from pg_locks where relation = to_regclass('{schema}idempotency_claim') and mode = 'RowExclusiveLock'))
 			) event`
 
 func (postgreSQL) readLevels(
@@ -198,9 +185,7 @@ const Check = `select 1 / (now() = $1)::int,
 		` + restoreClientEncoding
 
 // restoreClientEncoding goes back to the encoding that [Statements.PrepareSession] saved.
-const restoreClientEncoding = `case when current_setting('client_encoding') <> ` +
-	`nullif(current_setting('idempotency.encoding', true), '') ` +
-	`then set_config('client_encoding', current_setting('idempotency.encoding'), false) end`
+const restoreClientEncoding = `case when current_setting('client_encoding') <> nullif(current_setting('idempotency.encoding', true), '') then set_config('client_encoding', current_setting('idempotency.encoding'), false) end`
 
 // CheckError translates the deliberate division by zero in [Check] to [handlertx.ErrEnded], and
 // returns other errors unchanged.

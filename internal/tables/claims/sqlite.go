@@ -25,8 +25,7 @@ func (sqlite) placeholders() tables.Placeholders {
 
 const (
 	// sqliteHasMessages is true if claim c has stored messages.
-	sqliteHasMessages = `exists (select 1 from main.idempotency_produced_message p ` +
-		`where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id)`
+	sqliteHasMessages = `exists (select 1 from main.idempotency_produced_message p where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id)`
 
 	// sqliteMessage is a row with the one message that [Statements.Produce] inserts.
 	sqliteMessage = `(select 1 as n, $4 as uuid, cast($5 as blob) as metadata, cast($6 as blob) as payload) p`
@@ -39,8 +38,7 @@ func (sqlite) statements(tables.Filler) Statements {
 		Claim: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
 			on conflict (subscriber_id, event_id) do nothing returning claimed_at, false`,
 
-		ClaimOthers: `insert into main.idempotency_claim ` +
-			`(subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, $5)
+		ClaimOthers: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do nothing`,
 
 		records: `select c.event_id, c.claimed_at, c.topic, cast(c.fingerprint as blob),
@@ -48,15 +46,12 @@ func (sqlite) statements(tables.Filler) Statements {
 			from json_each($1) cross join main.idempotency_claim c
 			where c.subscriber_id = json_extract(value, '$[0]') and c.event_id = json_extract(value, '$[1]')`,
 
-		Record: `select c.claimed_at, c.topic, cast(c.fingerprint as blob), ` +
-			`p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
+		Record: `select c.claimed_at, c.topic, cast(c.fingerprint as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
 			from main.idempotency_claim c
-			left join main.idempotency_produced_message p ` +
-			`on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
+			left join main.idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 			where c.subscriber_id = $1 and c.event_id = $2 order by p.position`,
 
-		Produce: `insert into main.idempotency_produced_message ` +
-			`(subscriber_id, event_id, position, uuid, metadata, payload)
+		Produce: `insert into main.idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
 			select $1, $2, cast($3 as integer) + p.n, p.uuid, p.metadata, p.payload
 			from ` + sqliteMessage + `, main.idempotency_claim
 			where subscriber_id = $1 and event_id = $2 and claimed_at = $7`,

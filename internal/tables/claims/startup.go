@@ -70,8 +70,7 @@ func (t *Table) Levels(ctx context.Context, named map[string]sql.IsolationLevel)
 // The schema must be quoted and end with a dot.
 func (t *Table) HasAny(ctx context.Context, schema, subscriberID string) (bool, error) {
 	// Without the ORDER BY, PostgreSQL may scan the table for a match instead of using the index.
-	const query = "select topic from {schema}idempotency_claim " +
-		"where subscriber_id = $1 order by claimed_at desc limit 1"
+	const query = `select topic from {schema}idempotency_claim where subscriber_id = $1 order by claimed_at desc limit 1`
 	fillSchema := tables.In(schema)
 
 	topics, err := t.tables.ReadStrings(ctx, fillSchema(query), subscriberID)

@@ -10,8 +10,7 @@ import (
 )
 
 // shardedProduce replaces [Statements.Produce] for tables with a shard key.
-const shardedProduce = `insert into {schema}idempotency_produced_message ` +
-	`(shard_key, subscriber_id, event_id, position, uuid, metadata, payload)
+const shardedProduce = `insert into {schema}idempotency_produced_message (shard_key, subscriber_id, event_id, position, uuid, metadata, payload)
 		select shard_key, $1, $2, $3, $4, $5, $6 from {schema}idempotency_claim
 		where {onShard}subscriber_id = $1 and event_id = $2 and claimed_at = cast($7 as datetime(6))
 		on duplicate key update uuid = values(uuid), metadata = values(metadata), payload = values(payload)`
@@ -45,8 +44,7 @@ func (d vitess) statements(fill tables.Filler) Statements {
 
 	// This is a locking read because a plain one would establish the handler's snapshot. There's no
 	// point in waiting: if another transaction has the lock, this one has lost the claim.
-	s.proof = fill(`select concat(claimed_at) from {schema}idempotency_claim `+
-		`where {onShard}subscriber_id = $1 and event_id = $2 limit 1 for update nowait`, "onShard")
+	s.proof = fill(`select concat(claimed_at) from {schema}idempotency_claim where {onShard}subscriber_id = $1 and event_id = $2 limit 1 for update nowait`, "onShard")
 	return s
 }
 

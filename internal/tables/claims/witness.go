@@ -90,8 +90,7 @@ func (w *witness) monitor(ctx context.Context, conn *sql.Conn) error {
 	if _, ok := w.tables.Dialect.(tables.PostgreSQL); ok {
 		// transaction_timeout would end the witness's session, which would look like an outage.
 		// Going through pg_settings makes this a no-op on versions that don't have the setting.
-		const disableTimeout = "select set_config(name, '0', true) from pg_catalog.pg_settings " +
-			"where name = 'transaction_timeout'"
+		const disableTimeout = `select set_config(name, '0', true) from pg_catalog.pg_settings where name = 'transaction_timeout'`
 		if _, err := conn.ExecContext(ctx, disableTimeout); err != nil {
 			return err
 		}

@@ -26,30 +26,25 @@ type Statements struct {
 }
 
 // selectClaim returns a row if the failure with the alias f has a claim.
-const selectClaim = `select 1 from {schema}idempotency_claim c ` +
-	`where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id`
+const selectClaim = `select 1 from {schema}idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id`
 
 func postgreSQLStatements(fill tables.Filler) Statements {
 	return Statements{
-		saveFailure: fill(`insert into {schema}idempotency_failure as f ` +
-			`(subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
+		saveFailure: fill(`insert into {schema}idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do update
-			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, ` +
-			`failed_at = now(), times = f.times + 1`),
+			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, failed_at = now(), times = f.times + 1`),
 
 		// Sorting first means that claims only have to be looked up for the newest failures. Each
 		// OFFSET 0 keeps the planner from merging its subquery into the outer query.
 		failed: fill(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, to_json(f.failed_at), f.times
-			from (select * from {schema}idempotency_failure where $1 in ('', event_id) ` +
-			`order by failed_at desc offset 0) f
+			from (select * from {schema}idempotency_failure where $1 in ('', event_id) order by failed_at desc offset 0) f
 			where f.outcome = 'conflict' or not exists (
 				` + selectClaim + ` offset 0
 			) order by f.failed_at desc limit $2`),
 
 		forgetFailure: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and event_id = $2`),
 
-		purgeFailures: fill(`delete from {schema}idempotency_failure ` +
-			`where subscriber_id = $1 and failed_at < now() - make_interval(secs => $2)`),
+		purgeFailures: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and failed_at < now() - make_interval(secs => $2)`),
 	}
 }
 
@@ -57,45 +52,34 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 // Any names after a statement are placeholders that it must contain; see [tables.Filler].
 func mySQLStatements(fill tables.Filler) Statements {
 	return Statements{
-		saveFailure: fill(`insert into {schema}idempotency_failure `+
-			`({shardColumn}subscriber_id, event_id, topic, outcome, error, failed_at) `+
-			`values ({shardValue}$1, $2, $3, $4, $5, utc_timestamp(6))
-			on duplicate key update topic = $3, outcome = $4, error = $5, `+
-			`failed_at = utc_timestamp(6), times = times + 1`, "shardColumn", "shardValue"),
+		saveFailure: fill(`insert into {schema}idempotency_failure ({shardColumn}subscriber_id, event_id, topic, outcome, error, failed_at) values ({shardValue}$1, $2, $3, $4, $5, utc_timestamp(6))
+			on duplicate key update topic = $3, outcome = $4, error = $5, failed_at = utc_timestamp(6), times = times + 1`, "shardColumn", "shardValue"),
 
-		failed: fill(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, concat(f.failed_at), f.times `+
-			`from {schema}idempotency_failure f
+		failed: fill(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, concat(f.failed_at), f.times from {schema}idempotency_failure f
 			where $1 in ('', {ifSharded `+tables.PlainID+`, }f.event_id) and (f.outcome = 'conflict' or not exists (
 				`+selectClaim+`
 			)) order by f.failed_at desc limit $2`, "ifSharded"),
 
-		forgetFailure: fill(`delete from {schema}idempotency_failure `+
-			`where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
+		forgetFailure: fill(`delete from {schema}idempotency_failure where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
 
-		purgeFailures: fill(`delete from {schema}idempotency_failure ` +
-			`where subscriber_id = $1 and failed_at < utc_timestamp(6) - interval $2 second`),
+		purgeFailures: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and failed_at < utc_timestamp(6) - interval $2 second`),
 	}
 }
 
 func sqliteStatements(tables.Filler) Statements {
 	return Statements{
-		saveFailure: `insert into main.idempotency_failure as f ` +
-			`(subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
+		saveFailure: `insert into main.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do update
-			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, ` +
-			`failed_at = excluded.failed_at, times = f.times + 1`,
+			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, failed_at = excluded.failed_at, times = f.times + 1`,
 
-		failed: `select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, f.failed_at, f.times ` +
-			`from main.idempotency_failure f
+		failed: `select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, f.failed_at, f.times from main.idempotency_failure f
 			where $1 in ('', f.event_id) and (f.outcome = 'conflict' or not exists (
-				select 1 from main.idempotency_claim c ` +
-			`where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+				select 1 from main.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 			)) order by f.failed_at desc limit $2`,
 
 		forgetFailure: `delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2`,
 
-		purgeFailures: `delete from main.idempotency_failure ` +
-			`where subscriber_id = $1 and failed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')`,
+		purgeFailures: `delete from main.idempotency_failure where subscriber_id = $1 and failed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')`,
 	}
 }
 
@@ -113,8 +97,7 @@ const (
 
 	// settledFailures finds the settled failures of one event ID, or all of them if the ID is
 	// empty.
-	settledFailures = selectFailures + `{schema}idempotency_failure f where $1 in ('', f.event_id) and ` +
-		isFailureSettled + ` order by 1, 2`
+	settledFailures = selectFailures + `{schema}idempotency_failure f where $1 in ('', f.event_id) and ` + isFailureSettled + ` order by 1, 2`
 )
 
 // skipRetained skips the newest failures that fit into a full log, leaving room for the [Overflow]
@@ -127,14 +110,10 @@ var skipRetained = "limit " + strconv.Itoa(MaxEntries) + " offset " + strconv.It
 var excessFailures = selectFailures + `(
 		select subscriber_id, event_id, outcome from {schema}idempotency_failure
 		where subscriber_id = $1 and event_id <> $2 order by failed_at desc ` + skipRetained + `
-	) f where (select count(*) from {schema}idempotency_failure where subscriber_id = $1) > ` +
-	strconv.Itoa(MaxEntries)
+	) f where (select count(*) from {schema}idempotency_failure where subscriber_id = $1) > ` + strconv.Itoa(MaxEntries)
 
 // shardedExcessFailures replaces [excessFailures] on sharded tables. It's simple enough for
 // Vitess's vtgate to merge the results from all shards.
-var shardedExcessFailures = `select f.subscriber_id, f.event_id, ` +
-	`f.outcome <> 'conflict' and c.event_id is not null ` +
-	`from {schema}idempotency_failure f
-		left join {schema}idempotency_claim c ` +
-	`on c.shard_key = f.shard_key and c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+var shardedExcessFailures = `select f.subscriber_id, f.event_id, f.outcome <> 'conflict' and c.event_id is not null from {schema}idempotency_failure f
+		left join {schema}idempotency_claim c on c.shard_key = f.shard_key and c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 		where f.subscriber_id = $1 and f.event_id <> $2 order by f.failed_at desc ` + skipRetained

@@ -4,8 +4,7 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 
 // mySQLSelectCall has the [callColumns]. It converts begun_at to text for [tables.Timestamp]. The
 // last column reports whether the call is in progress.
-const mySQLSelectCall = `select name, call_key, request, answer, concat(begun_at), attempts, ` +
-	`answer is null and held_until > utc_timestamp(6)`
+const mySQLSelectCall = `select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)`
 
 // mySQLStatements returns the SQL for MySQL and Vitess. See [Statements] for what each statement
 // does and takes. Any names after a statement are placeholders that it must contain; see
@@ -14,23 +13,18 @@ func mySQLStatements(fill tables.Filler) Statements {
 	return Statements{
 		// MySQL's upsert has no WHERE clause, so taking over a call is a separate statement.
 		beginCall: []string{
-			fill(`update {schema}idempotency_call ` +
-				`set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
-				where name = $1 and call_key = $2 and answer is null and request = $3 ` +
-				`and begun_at > utc_timestamp(6) - interval $6 second
+			fill(`update {schema}idempotency_call set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
+				where name = $1 and call_key = $2 and answer is null and request = $3 and begun_at > utc_timestamp(6) - interval $6 second
 					and (held_until <= utc_timestamp(6) or holder = $4)`),
 			fill(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until)
 				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second)`),
 		},
 
-		answerCall: fill(`insert into {schema}idempotency_call ` +
-			`(name, call_key, request, holder, begun_at, held_until, answer)
-				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6), $5) ` +
-			`on duplicate key update answer = coalesce(answer, $5);
+		answerCall: fill(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until, answer)
+				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6), $5) on duplicate key update answer = coalesce(answer, $5);
 			select answer from {schema}idempotency_call where name = $1 and call_key = $2`),
 
-		callNotExecuted: fill(`delete from {schema}idempotency_call ` +
-			`where name = $1 and call_key = $2 and holder = $3 and attempts = 1 and answer is null`),
+		callNotExecuted: fill(`delete from {schema}idempotency_call where name = $1 and call_key = $2 and holder = $3 and attempts = 1 and answer is null`),
 
 		readCall: fill(mySQLSelectCall + `
 			from {schema}idempotency_call where name = $1 and call_key = $2`),
@@ -47,13 +41,11 @@ func mySQLStatements(fill tables.Filler) Statements {
 
 		openCalls: fill(mySQLSelectCall + `
 			from {schema}idempotency_call
-			where answer is null and $1 in ('', name) ` +
-			`and begun_at <= utc_timestamp(6) - interval $2 second order by begun_at limit $3`),
+			where answer is null and $1 in ('', name) and begun_at <= utc_timestamp(6) - interval $2 second order by begun_at limit $3`),
 
 		// MySQL only counts rows whose values change. Setting held_until makes the row count even
 		// if the response is the same as before.
-		answerCallByHand: fill(`update {schema}idempotency_call set answer = $1, held_until = utc_timestamp(6) ` +
-			`where name = $2 and call_key = $3`),
+		answerCallByHand: fill(`update {schema}idempotency_call set answer = $1, held_until = utc_timestamp(6) where name = $2 and call_key = $3`),
 
 		forgetCall: fill(`delete from {schema}idempotency_call
 			where name = $1 and call_key = $2 and answer is null and held_until <= utc_timestamp(6)`),

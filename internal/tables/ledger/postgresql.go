@@ -4,44 +4,34 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 
 // postgreSQLSelectCall has the [callColumns]. It converts begun_at to text for [tables.Timestamp].
 // The last column reports whether the call is in progress.
-const postgreSQLSelectCall = `select name, key, request, answer, to_json(begun_at), attempts, ` +
-	`answer is null and held_until > now()`
+const postgreSQLSelectCall = `select name, key, request, answer, to_json(begun_at), attempts, answer is null and held_until > now()`
 
 func postgreSQLStatements(fill tables.Filler) Statements {
 	return Statements{
-		beginCall: []string{fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until) ` +
-			`values ($1, $2, $3, $4, now() + make_interval(secs => $5))
-			on conflict (name, key) do update ` +
-			`set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
-			where c.answer is null and c.request = excluded.request ` +
-			`and c.begun_at > now() - make_interval(secs => $6)
+		beginCall: []string{fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until) values ($1, $2, $3, $4, now() + make_interval(secs => $5))
+			on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
+			where c.answer is null and c.request = excluded.request and c.begun_at > now() - make_interval(secs => $6)
 				and (c.held_until <= now() or c.holder = excluded.holder)`)},
 
-		answerCall: fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until, answer) ` +
-			`values ($1, $2, $3, $4, now(), $5)
+		answerCall: fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until, answer) values ($1, $2, $3, $4, now(), $5)
 			on conflict (name, key) do update set answer = coalesce(c.answer, excluded.answer) returning answer`),
 
-		callNotExecuted: fill(`delete from {schema}idempotency_call ` +
-			`where name = $1 and key = $2 and holder = $3 and attempts = 1 and answer is null`),
+		callNotExecuted: fill(`delete from {schema}idempotency_call where name = $1 and key = $2 and holder = $3 and attempts = 1 and answer is null`),
 
 		readCall: fill(postgreSQLSelectCall + `
 			from {schema}idempotency_call where name = $1 and key = $2`),
 
 		exampleAnswer: fill(`select answer from (
-				(select answer, begun_at from {schema}idempotency_call ` +
-			`where name = $1 and key < $2 and answer is not null order by key desc limit 100)
+				(select answer, begun_at from {schema}idempotency_call where name = $1 and key < $2 and answer is not null order by key desc limit 100)
 				union all
-				(select answer, begun_at from {schema}idempotency_call ` +
-			`where name = $1 and key > $2 and answer is not null order by key limit 100)
+				(select answer, begun_at from {schema}idempotency_call where name = $1 and key > $2 and answer is not null order by key limit 100)
 			) near order by begun_at desc limit 1`),
 
 		openCalls: fill(postgreSQLSelectCall + `
-			from {schema}idempotency_call where answer is null and $1 in ('', name) ` +
-			`and begun_at <= now() - make_interval(secs => $2) order by begun_at limit $3`),
+			from {schema}idempotency_call where answer is null and $1 in ('', name) and begun_at <= now() - make_interval(secs => $2) order by begun_at limit $3`),
 
 		answerCallByHand: fill(`update {schema}idempotency_call set answer = $1 where name = $2 and key = $3`),
 
-		forgetCall: fill(`delete from {schema}idempotency_call ` +
-			`where name = $1 and key = $2 and answer is null and held_until <= now()`),
+		forgetCall: fill(`delete from {schema}idempotency_call where name = $1 and key = $2 and answer is null and held_until <= now()`),
 	}
 }

@@ -6,15 +6,13 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 const sqliteNow = "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')"
 
 // sqliteSelectCall has the [callColumns]. The last column reports whether the call is in progress.
-const sqliteSelectCall = `select name, key, request, answer, begun_at, attempts, ` +
-	`answer is null and held_until > ` + sqliteNow
+const sqliteSelectCall = `select name, key, request, answer, begun_at, attempts, answer is null and held_until > ` + sqliteNow
 
 func sqliteStatements(tables.Filler) Statements {
 	return Statements{
 		beginCall: []string{`insert into main.idempotency_call as c (name, key, request, holder, held_until)
 			values ($1, $2, $3, $4, ` + sqliteNowPlus("$5") + `)
-			on conflict (name, key) do update ` +
-			`set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
+			on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
 			where c.answer is null and c.request = excluded.request and c.begun_at > ` + sqliteNowPlus("-$6") + `
 				and (c.held_until <= ` + sqliteNow + ` or c.holder = excluded.holder)`},
 
@@ -22,24 +20,20 @@ func sqliteStatements(tables.Filler) Statements {
 			values ($1, $2, $3, $4, ` + sqliteNow + `, $5)
 			on conflict (name, key) do update set answer = coalesce(c.answer, excluded.answer) returning answer`,
 
-		callNotExecuted: `delete from main.idempotency_call ` +
-			`where name = $1 and key = $2 and holder = $3 and attempts = 1 and answer is null`,
+		callNotExecuted: `delete from main.idempotency_call where name = $1 and key = $2 and holder = $3 and attempts = 1 and answer is null`,
 
 		readCall: sqliteSelectCall + `
 			from main.idempotency_call where name = $1 and key = $2`,
 
 		exampleAnswer: `select answer from (
-				select * from (select answer, begun_at from main.idempotency_call ` +
-			`where name = $1 and key < $2 and answer is not null order by key desc limit 100)
+				select * from (select answer, begun_at from main.idempotency_call where name = $1 and key < $2 and answer is not null order by key desc limit 100)
 				union all
-				select * from (select answer, begun_at from main.idempotency_call ` +
-			`where name = $1 and key > $2 and answer is not null order by key limit 100)
+				select * from (select answer, begun_at from main.idempotency_call where name = $1 and key > $2 and answer is not null order by key limit 100)
 			) order by begun_at desc limit 1`,
 
 		openCalls: sqliteSelectCall + `
 			from main.idempotency_call
-			where answer is null and $1 in ('', name) and begun_at <= ` + sqliteNowPlus("-$2") + ` ` +
-			`order by begun_at limit $3`,
+			where answer is null and $1 in ('', name) and begun_at <= ` + sqliteNowPlus("-$2") + ` order by begun_at limit $3`,
 
 		answerCallByHand: `update main.idempotency_call set answer = $1 where name = $2 and key = $3`,
 

@@ -78,17 +78,16 @@ type citusState struct {
 //
 // It returns whether Citus manages any table, whether its catalog of nodes exists, whether there is
 // such a trigger, and whether the trigger may delete.
-const citusQuery = `select exists (select from pg_dist_partition), ` +
-	`to_regclass('pg_dist_node') is not null, count(*) > 0,
+//
+// The CASE is the role that the function f runs as, which is its owner under SECURITY DEFINER.
+// The pattern captures the table name in a DELETE, which may be quoted or qualified.
+const citusQuery = `select exists (select from pg_dist_partition), to_regclass('pg_dist_node') is not null, count(*) > 0,
 		coalesce(bool_and(has_table_privilege(
-			` + triggerRole + `, managed.logicalrelid, 'delete')), false)
+			case when f.prosecdef then pg_get_userbyid(f.proowner) else current_user end, managed.logicalrelid, 'delete')), false)
 	from (
 		` + selectInsertTriggers + `
-	) f, regexp_matches(f.body, ` + deleteTargetPattern + `, 'gi') target, pg_dist_partition managed
+	) f, regexp_matches(f.body, 'delete\s+from\s+((?:"[^"]+"|[\w.$])+)', 'gi') target, pg_dist_partition managed
 	where managed.logicalrelid = to_regclass(target[1])`
-
-// triggerRole is the role that the function f runs as, which is its owner under SECURITY DEFINER.
-const triggerRole = `case when f.prosecdef then pg_get_userbyid(f.proowner) else current_user end`
 
 // selectInsertTriggers returns the functions that run on every insert into the table $1, without
 // their line comments. In tgtype, the bit with value 4 means INSERT. In tgenabled, 'A' means
@@ -96,12 +95,8 @@ const triggerRole = `case when f.prosecdef then pg_get_userbyid(f.proowner) else
 const selectInsertTriggers = `select prosecdef, proowner, regexp_replace(prosrc, '--.*?(\n|$)', ' ', 'g') as body
 		from pg_trigger join pg_proc on pg_proc.oid = tgfoid
 		where tgrelid = to_regclass($1) and tgtype & 4 <> 0 and tgqual is null
-			and tgenabled::text in ('A', ` +
-	`case current_setting('session_replication_role') when 'replica' then 'R' else 'O' end)
+			and tgenabled::text in ('A', case current_setting('session_replication_role') when 'replica' then 'R' else 'O' end)
 		offset 0 -- keeps the planner from reading other functions`
-
-// deleteTargetPattern captures the table name in a DELETE, which may be quoted or qualified.
-const deleteTargetPattern = `'delete\s+from\s+((?:"[^"]+"|[\w.$])+)'`
 
 func readCitusState(ctx context.Context, db *sql.DB, table string) (citusState, error) {
 	var state citusState

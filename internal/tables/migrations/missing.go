@@ -22,15 +22,11 @@ const MaxNamedSchemas = 5
 // per tenant. The default schema sorts first, since that's where the old tables are if a service
 // has just added WithSchema.
 const (
-	postgreSQLClaimSchemasQuery = `select quote_ident(n.nspname) ` +
-		`from pg_class c join pg_namespace n on n.oid = c.relnamespace
-		where c.relname = 'idempotency_claim' and c.relkind in ('r', 'p') ` +
-		`and has_schema_privilege(n.oid, 'usage') and has_table_privilege(c.oid, 'select')
+	postgreSQLClaimSchemasQuery = `select quote_ident(n.nspname) from pg_class c join pg_namespace n on n.oid = c.relnamespace
+		where c.relname = 'idempotency_claim' and c.relkind in ('r', 'p') and has_schema_privilege(n.oid, 'usage') and has_table_privilege(c.oid, 'select')
 		order by n.nspname <> all (current_schemas(false) || 'public'::name), c.oid desc limit 100`
 
-	mySQLClaimSchemasQuery = "select concat('`', replace(table_schema, '`', '``'), '`')" +
-		" from information_schema.tables where table_name = 'idempotency_claim'" +
-		" order by table_schema <> database(), table_schema limit 100"
+	mySQLClaimSchemasQuery = "select concat('`', replace(table_schema, '`', '``'), '`') from information_schema.tables where table_name = 'idempotency_claim' order by table_schema <> database(), table_schema limit 100"
 )
 
 // MissingOutboxError returns the error to report when an outbox's table doesn't exist.

@@ -166,8 +166,7 @@ func (mySQL) storeVersion(ctx context.Context, db queryer, schemaPrefix string) 
 // versionFromComment reads the version from the comment on the set's main table. The table must be
 // known to exist, so the result is at least the implied version even if there's an error.
 func (mySQL) versionFromComment(ctx context.Context, db queryer, set Set, schemaPrefix string) (int, error) {
-	const query = "select table_comment from information_schema.tables " +
-		"where table_schema = ? and table_name = ? limit 1"
+	const query = `select table_comment from information_schema.tables where table_schema = ? and table_name = ? limit 1`
 
 	var comment string
 	err := db.QueryRowContext(ctx, query, tables.Unquote(schemaPrefix), set.Table).Scan(&comment)

@@ -91,8 +91,7 @@ const (
 
 	// nonInnoDBTablesQuery takes an unquoted database name. 12 is the length of the tables' prefix.
 	nonInnoDBTablesQuery = `select count(*) from information_schema.tables
-			where table_schema = convert($1 using utf8mb4) and left(table_name, 12) = 'idempotency_' ` +
-		`and engine <> 'InnoDB' limit 1`
+			where table_schema = convert($1 using utf8mb4) and left(table_name, 12) = 'idempotency_' and engine <> 'InnoDB' limit 1`
 )
 
 func readMySQLState(ctx context.Context, db *sql.DB, schemaPrefix string) (mySQLState, error) {

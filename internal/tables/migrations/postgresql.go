@@ -20,8 +20,7 @@ const (
 	// would interrupt a migration. It goes through pg_settings because not every PostgreSQL version
 	// has all of them.
 	fromTimeoutSettings = `from pg_settings where name in
-		('statement_timeout', 'lock_timeout', 'transaction_timeout', ` +
-		`'idle_in_transaction_session_timeout', 'idle_session_timeout')`
+		('statement_timeout', 'lock_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout', 'idle_session_timeout')`
 
 	// The last argument of set_config says whether the change ends with the transaction.
 	disableTxTimeouts      = "select set_config(name, '0', true) " + fromTimeoutSettings

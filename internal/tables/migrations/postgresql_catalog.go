@@ -30,25 +30,20 @@ type catalogState struct {
 
 // catalogQuery takes an unquoted schema and a table, and returns the fields of [catalogState] in
 // order. It returns a row even if neither exists.
-const catalogQuery = "select quote_ident(n.name) || '.', " + // schemaPrefix
-	"to_regnamespace(quote_ident(n.name)) is not null, " + // schemaExists
-	"c.oid is not null,\n\t\t\t" + // tableExists
-	"coalesce(substring(obj_description(c.oid, 'pg_class') " +
-	"from 'schema version ([0-9]+)')::int, 0),\n\t\t\t" + // version
-	"exists (select from pg_class p where p.relnamespace = c.relnamespace " +
-	"and p.relname like 'idempotency\\_%' and p.relpersistence = 'u'),\n\t\t\t" + // hasUnloggedTables
-	"pg_is_in_recovery(),\n\t\t\t" + // isStandby
-	"coalesce((\n\t\t\t\t" + selectInvalidIndex + `
+const catalogQuery = `select quote_ident(n.name) || '.', to_regnamespace(quote_ident(n.name)) is not null, c.oid is not null,
+			coalesce(substring(obj_description(c.oid, 'pg_class') from 'schema version ([0-9]+)')::int, 0),
+			exists (select from pg_class p where p.relnamespace = c.relnamespace and p.relname like 'idempotency\_%' and p.relpersistence = 'u'),
+			pg_is_in_recovery(),
+			coalesce((
+				` + selectInvalidIndex + `
 			), '')
 		from (select $1::text as name) n
 		left join pg_class c on c.relnamespace = to_regnamespace(quote_ident(n.name)) and c.relname = $2`
 
 // selectInvalidIndex finds [catalogState.invalidIndex] for the table c. idempotency_claim_age is
 // the only index that a step builds concurrently.
-const selectInvalidIndex = `select format('%I.%I', n.name, i.relname) ` +
-	`from pg_index x join pg_class i on i.oid = x.indexrelid
-				where x.indrelid = c.oid and not x.indisvalid ` +
-	`and i.relname = 'idempotency_claim_age' and pg_has_role(c.relowner, 'usage')`
+const selectInvalidIndex = `select format('%I.%I', n.name, i.relname) from pg_index x join pg_class i on i.oid = x.indexrelid
+				where x.indrelid = c.oid and not x.indisvalid and i.relname = 'idempotency_claim_age' and pg_has_role(c.relowner, 'usage')`
 
 // readCatalog returns the state of a set's tables without locking them.
 func readCatalog(ctx context.Context, db queryer, schema string, set Set) (catalogState, error) {

@@ -100,16 +100,18 @@ func checkPostgreSQLSetup(state catalogState, choice schemaChoice, table string)
 // rowSecurityQuery takes a quoted schema and a table. It returns the current role, along with the
 // first table and command for which the policies don't unconditionally allow every row.
 // To allow every row, at least one permissive policy and all the restrictive ones have to be open.
+//
+// The VALUES list maps the codes in pg_policy.polcmd to their commands. The test of c.relname
+// matches the table $2. The claims table stands for all of the library's tables except the
+// outboxes.
 const rowSecurityQuery = `with policy as (
 			` + selectRolePolicies + `
 		)
 		select current_user::text, c.relname::text, command.name
-		from pg_class c, ` + policyCommands + `
-		where c.relnamespace = to_regnamespace($1) and c.relname like 'idempotency\_%' ` +
-	`and c.relkind in ('r', 'p') and row_security_active(c.oid)
-			and ` + isRequestedTable + ` and has_table_privilege(c.oid, command.name)
-			and (command.name <> 'update' ` +
-	`or c.relname not in ('idempotency_claim', 'idempotency_produced_message')) -- which are never updated
+		from pg_class c, (values ('r', 'select'), ('a', 'insert'), ('d', 'delete'), ('w', 'update')) command (code, name)
+		where c.relnamespace = to_regnamespace($1) and c.relname like 'idempotency\_%' and c.relkind in ('r', 'p') and row_security_active(c.oid)
+			and (c.relname = $2 or $2 = 'idempotency_claim' and right(c.relname, 7) <> '_outbox') and has_table_privilege(c.oid, command.name)
+			and (command.name <> 'update' or c.relname not in ('idempotency_claim', 'idempotency_produced_message')) -- which are never updated
 			and (
 				not exists (` + selectCommandPolicies + ` and p.polpermissive and p.is_open)
 				or exists (` + selectCommandPolicies + ` and not p.polpermissive and p.is_open is not true)
@@ -123,14 +125,6 @@ const selectRolePolicies = `select polrelid, polcmd, polpermissive,
 					and coalesce(pg_get_expr(polqual, polrelid), 'true') = 'true' as is_open
 			from pg_policy
 			where exists (select from unnest(polroles) role where role = 0 or pg_has_role(role, 'usage'))`
-
-// policyCommands maps the codes in pg_policy.polcmd to their commands.
-const policyCommands = `(values ('r', 'select'), ('a', 'insert'), ('d', 'delete'), ('w', 'update')) ` +
-	`command (code, name)`
-
-// isRequestedTable matches the table $2. The claims table stands for all of the library's tables
-// except the outboxes.
-const isRequestedTable = `(c.relname = $2 or $2 = 'idempotency_claim' and right(c.relname, 7) <> '_outbox')`
 
 // selectCommandPolicies finds the policies for one table and command. The code '*' means all
 // commands.

@@ -103,35 +103,27 @@ func chooseSchema(ctx context.Context, db *sql.DB, schema, table string) (schema
 
 // searchPathQuery takes a table, and returns the fields of [pathEntry] for each schema. It parses
 // the search_path setting itself, because current_schemas omits schemas that don't exist.
+//
+// The pattern matches one name in search_path. Its first group captures a quoted name, and
+// its second an unquoted one.
+//
+// The columns describe the schema n and its table c, either of which may be missing.
 const searchPathQuery = `with entry as (
 			select coalesce(replace(m[1], '""', '"'), lower(m[2] collate "C")) as word, position
-			from regexp_matches(current_setting('search_path'), ` + pathElementPattern + `, 'g') ` +
-	`with ordinality found (m, position)
+			from regexp_matches(current_setting('search_path'), '"((?:[^"]|"")*)"|([^,"[:space:]]+)', 'g') with ordinality found (m, position)
 			union all select 'public', null
 		)
-		select ` + pathEntryColumns + `
+		select s.name::text, position is not null, word = '$user',
+			coalesce(has_schema_privilege(n.oid, 'usage'), false), n.oid is null and has_database_privilege(current_database(), 'create'),
+			c.oid is not null, exists (select from pg_class where relnamespace = n.oid and relname ~ '^idempotency_(claim|.*outbox)$'),
+			exists (select from aclexplode(coalesce(c.relacl, acldefault('r', c.relowner)))
+				where privilege_type = 'INSERT' and pg_get_userbyid(grantee) = current_user),
+			coalesce(col_description(c.oid, 1), '')
 		from entry
 		cross join lateral (select case word when '$user' then current_user else word::name end as name) s
 		left join pg_namespace n on n.nspname = s.name
 		left join pg_class c on c.relnamespace = n.oid and c.relname = $1
 		where word <> '' and left(word, 3) <> 'pg_' order by position`
-
-// pathElementPattern matches one name in search_path. Its first group captures a quoted name, and
-// its second an unquoted one.
-const pathElementPattern = `'"((?:[^"]|"")*)"|([^,"[:space:]]+)'`
-
-// pathEntryColumns describes the schema n and its table c, either of which may be missing.
-const pathEntryColumns = "s.name::text, " + // name
-	"position is not null, " + // isInPath
-	"word = '$user',\n\t\t\t" + // isUserSchema
-	"coalesce(has_schema_privilege(n.oid, 'usage'), false), " + // isUsable
-	"n.oid is null and has_database_privilege(current_database(), 'create'),\n\t\t\t" + // isCreatable
-	"c.oid is not null, " + // hasTable
-	"exists (select from pg_class where relnamespace = n.oid " +
-	"and relname ~ '^idempotency_(claim|.*outbox)$'),\n\t\t\t" + // hasLibraryTables
-	"exists (select from aclexplode(coalesce(c.relacl, acldefault('r', c.relowner)))\n\t\t\t\t" +
-	"where privilege_type = 'INSERT' and pg_get_userbyid(grantee) = current_user),\n\t\t\t" + // isGrantedDirectly
-	"coalesce(col_description(c.oid, 1), '')"
 
 // readSearchPath returns the schemas on the search path in order, followed by public as a fallback.
 func readSearchPath(ctx context.Context, db *sql.DB, table string) ([]pathEntry, error) {

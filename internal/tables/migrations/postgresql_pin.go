@@ -68,8 +68,7 @@ func skipMarker(schema string) string {
 // buildCommentQuery returns a statement that appends $2 to the comment on the first column of the
 // table $1.
 // COMMENT accepts no parameters, so the server does the quoting.
-const buildCommentQuery = `select format('comment on column %s.%I is %L', ` +
-	`$1::text, attname, concat(col_description(attrelid, 1), $2::text))
+const buildCommentQuery = `select format('comment on column %s.%I is %L', $1::text, attname, concat(col_description(attrelid, 1), $2::text))
 		from pg_attribute where attrelid = to_regclass($1) and attnum = 1`
 
 // appendColumnComment appends text to the comment on the table's first column.

@@ -20,22 +20,17 @@ const gooseStatementFormat = "\n-- +goose StatementBegin\n%s\n-- +goose Statemen
 
 // hiddenClaimsCheck aborts a PostgreSQL migration in the cases where [chooseSchema] would keep
 // using tables from a later schema on the search path.
+//
+// The test of relnamespace is true for a table that isn't in the schema where new tables would go.
+// The condition in parentheses approximates [pathEntry.standsInFor]: the current schema is the
+// role's own and the role may insert into the table, or a [skipMarker] names that schema.
 const hiddenClaimsCheck = `
 -- New tables in an earlier schema of the search path would hide the claims, so old events would count as new.
 do $$ begin
-	if exists (select from pg_class where oid = to_regclass('idempotency_claim') and ` + isOutsideCurrentSchema + `
-		and ` + standsInForCurrentSchema + `)
-	then raise 'idempotency_claim is in a later schema of the search path; ` +
-	`replace this file by one that is written with IDEMPOTENCY_SCHEMA'; end if; end $$;
+	if exists (select from pg_class where oid = to_regclass('idempotency_claim') and relnamespace::regnamespace::text <> quote_ident(current_schema())
+		and (current_schema() = current_user and has_table_privilege(oid, 'insert') or strpos(col_description(oid, 1), '"' || current_schema() || '"') > 0))
+	then raise 'idempotency_claim is in a later schema of the search path; replace this file by one that is written with IDEMPOTENCY_SCHEMA'; end if; end $$;
 `
-
-// isOutsideCurrentSchema is true for a table that isn't in the schema where new tables would go.
-const isOutsideCurrentSchema = `relnamespace::regnamespace::text <> quote_ident(current_schema())`
-
-// standsInForCurrentSchema approximates [pathEntry.standsInFor]: the current schema is the role's
-// own and the role may insert into the table, or a [skipMarker] names that schema.
-const standsInForCurrentSchema = `(current_schema() = current_user and has_table_privilege(oid, 'insert') ` +
-	`or strpos(col_description(oid, 1), '"' || current_schema() || '"') > 0)`
 
 // migrationScript is the content of a migration file for a third-party tool.
 type migrationScript struct {
@@ -100,10 +95,9 @@ func (g postgreSQLGenerator) stepScripts(set Set, steps []step, finalVersion int
 	placeholders := tables.Placeholders{
 		// CREATE INDEX IF NOT EXISTS locks the table before it looks for the index, which would
 		// block every claim. This guard checks the catalog instead.
-		"unlessIndex": "do $$ begin\n" +
-			"\tif not exists (select from pg_class i join pg_class t using (relnamespace) " +
-			"where t.oid = '{schema}" + set.Table + "'::regclass and i.relname = '{arg}')\n" +
-			"\tthen ",
+		"unlessIndex": `do $$ begin
+	if not exists (select from pg_class i join pg_class t using (relnamespace) where t.oid = '{schema}` + set.Table + `'::regclass and i.relname = '{arg}')
+	then `,
 		"end":          "; end if; end $$",
 		"firstVersion": "",
 	}
@@ -156,9 +150,12 @@ func (mySQLGenerator) stepScripts(set Set, steps []step, _ int, schemaPrefix str
 		// MySQL supports IF NOT EXISTS for tables, but not for the other changes. This guard turns
 		// such a statement into a string, and executes it only if the store's version is too low to
 		// include it.
-		"belowVersion":  "set @step = if((select max(version) from {schema}idempotency_schema) >= {arg}, 'do 0',\n\t'",
+		"belowVersion": `set @step = if((select max(version) from {schema}idempotency_schema) >= {arg}, 'do 0',
+	'`,
 		"escapedSchema": strings.ReplaceAll(schemaPrefix, "'", "''"),
-		"end":           "');\nprepare step from @step;\nexecute step",
+		"end": `');
+prepare step from @step;
+execute step`,
 
 		// After migrating, package outbox converts its generated column to a plain one so that
 		// dumps can be restored. A migration file creates the plain column directly.
@@ -180,8 +177,8 @@ func (sqliteGenerator) recordVersionSQL(set Set, _, to int) string {
 	if set.isStore() {
 		return fmt.Sprintf("insert or ignore into main.idempotency_schema values (%d)", to)
 	}
-	return fmt.Sprintf("drop table if exists {table}_version;\n"+
-		"create table {table}_version as select %d as version", to)
+	return fmt.Sprintf(`drop table if exists {table}_version;
+create table {table}_version as select %d as version`, to)
 }
 
 // schemaScript implements [generator].

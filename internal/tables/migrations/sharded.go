@@ -158,6 +158,7 @@ func checkVSchema(ctx context.Context, db *sql.DB, schemaPrefix string) (vindex,
 func readVindex(ctx context.Context, db *sql.DB, qualifiedTable string) (vindex, error) {
 	var primary vindex
 	var ignored string
+	//nolint:gosec // A table name can't be a parameter.
 	row := db.QueryRowContext(ctx, "show vschema vindexes from "+qualifiedTable)
 	err := row.Scan(&primary.column, &primary.name, &primary.kind, &primary.params, &ignored)
 	if err != nil && !isMissingOnMySQL(err) {

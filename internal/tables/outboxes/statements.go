@@ -72,8 +72,7 @@ var postgreSQLStatements = Statements{
 	//
 	// Locked messages are skipped. A forwarder that has locked a message is about to delete it, and
 	// may itself be waiting for lockOutbox.
-	discardAndKeepLease: `with gone as (delete from {table} where "offset" = $1 and ` + PostgreSQLStamp + ` = $2 ` +
-		`returning "offset", metadata), moved as (
+	discardAndKeepLease: `with gone as (delete from {table} where "offset" = $1 and ` + PostgreSQLStamp + ` = $2 returning "offset", metadata), moved as (
 			` + moveLease + `
 		) select 1 from gone`,
 }
@@ -82,42 +81,34 @@ var postgreSQLStatements = Statements{
 // without a claims table. The joins rule out tables that lack an outbox's columns.
 //
 // The privilege functions return NULL for a table that's being dropped, hence IS TRUE and IS NOT
-// TRUE.
+// TRUE. The test of relkind and relpersistence matches ordinary and partitioned tables that aren't
+// temporary.
 const findOnPostgreSQL = `select quote_ident(n.nspname) || '.', c.relname::text,
 			(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true,
-			has_any_column_privilege(c.oid, 'insert') is true, ` +
-	`has_column_privilege(c.oid, m.attnum, 'update') is true,
+			has_any_column_privilege(c.oid, 'insert') is true, has_column_privilege(c.oid, m.attnum, 'update') is true,
 			` + defaultsToLocalTime + `
 		from pg_class c join pg_namespace n on n.oid = c.relnamespace
 		join pg_attribute o on o.attrelid = c.oid and o.attname = 'offset'
 		join pg_attribute m on m.attrelid = c.oid and m.attname = 'metadata'
 		join pg_attribute t on t.attrelid = c.oid and t.attname = 'created_at'
-		where c.relname like 'idempotency%outbox' and ` + isPermanentTable + ` and (
-			quote_ident(n.nspname) || '.' = $1 ` +
-	`or not exists (select from pg_class where relnamespace = n.oid and relname = 'idempotency_claim')
+		where c.relname like 'idempotency%outbox' and c.relkind in ('r', 'p') and c.relpersistence <> 't' and (
+			quote_ident(n.nspname) || '.' = $1 or not exists (select from pg_class where relnamespace = n.oid and relname = 'idempotency_claim')
 		)`
 
 // defaultsToLocalTime detects whether created_at defaults to local time: a default in UTC would
 // contain a constant, the name of the time zone. It inspects the raw expression because pg_get_expr
 // would block on a locked table.
-const defaultsToLocalTime = `exists (select from pg_attrdef d ` +
-	`where d.adrelid = c.oid and d.adnum = t.attnum and d.adbin::text not like '%CONST %')`
-
-// isPermanentTable matches ordinary and partitioned tables that aren't temporary.
-const isPermanentTable = `c.relkind in ('r', 'p') and c.relpersistence <> 't'`
+const defaultsToLocalTime = `exists (select from pg_attrdef d where d.adrelid = c.oid and d.adnum = t.attnum and d.adbin::text not like '%CONST %')`
 
 // moveLease copies an unexpired lease from the deleted message, "gone", to the next one. If the
 // lease already has a "batch" field, it keeps it, because the right side of || wins.
-const moveLease = `update {table} next ` +
-	`set metadata = (jsonb_build_object('batch', gone."offset"::text) || gone.metadata::jsonb)::json from gone
+const moveLease = `update {table} next set metadata = (jsonb_build_object('batch', gone."offset"::text) || gone.metadata::jsonb)::json from gone
 			where (gone.metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
-				and next."offset" = (select "offset" from {table} ` +
-	`where "offset" > $1 order by "offset" limit 1 for update skip locked)`
+				and next."offset" = (select "offset" from {table} where "offset" > $1 order by "offset" limit 1 for update skip locked)`
 
 // selectWithLockTimeout starts a SELECT that waits at most one second for a locked table. MariaDB
 // obeys the first SQL comment, and MySQL the second.
-const selectWithLockTimeout = `/*M! set statement lock_wait_timeout = 1 for */ ` +
-	`select /*+ SET_VAR(lock_wait_timeout = 1) */ `
+const selectWithLockTimeout = `/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ `
 
 // Every SELECT for MySQL has an explicit limit, to override the session's sql_select_limit.
 var mySQLStatements = Statements{
@@ -132,8 +123,7 @@ var mySQLStatements = Statements{
 	// column.
 	lastNumber: selectWithLockTimeout + `id from {table} where envelope is not null order by id desc limit 1`,
 
-	readMessage: selectWithLockTimeout + `id, concat(created_at), envelope, ` + MySQLStamp +
-		` from {table} where id >= $1 and id <= $2 order by id limit 1`,
+	readMessage: selectWithLockTimeout + `id, concat(created_at), envelope, ` + MySQLStamp + ` from {table} where id >= $1 and id <= $2 order by id limit 1`,
 
 	discardMessage: `delete from {table} where id = $1 and ` + MySQLStamp + ` = $2`,
 }
@@ -146,8 +136,7 @@ var sqliteStatements = Statements{
 	// As on MySQL, the condition makes the query fail on a table without an envelope column.
 	lastNumber: `select id from {table} where envelope is not null order by id desc limit 1`,
 
-	readMessage: `select id, created_at, envelope, ` + SQLiteStamp +
-		` from {table} where id >= $1 and id <= $2 order by id limit 1`,
+	readMessage: `select id, created_at, envelope, ` + SQLiteStamp + ` from {table} where id >= $1 and id <= $2 order by id limit 1`,
 
 	discardMessage: `delete from {table} where id = $1 and ` + SQLiteStamp + ` = $2`,
 }

@@ -13,8 +13,7 @@ import (
 )
 
 // selectContent takes the maximum length of the payload and the row's ID.
-const selectContent = `select {bytes uuid}, {bytes metadata}, ` +
-	`{bytes substr(payload, 1, ?)}, coalesce(length(payload), 0),
+const selectContent = `select {bytes uuid}, {bytes metadata}, {bytes substr(payload, 1, ?)}, coalesce(length(payload), 0),
 			{bytes topic}, {bytes context}
 		from {schema}idempotency_parked where id = ? limit 1`
 

@@ -178,16 +178,15 @@ type storedMessage struct {
 	payload   []byte
 }
 
-// selectMessage returns the fields that [storedMessage] adds to a row. It takes the maximum lengths
-// of the notes and the payload, and the row's ID.
+// selectMessage returns the fields that [storedMessage] adds to a row, starting with isRunning and
+// hasClaim. It takes the maximum lengths of the notes and the payload, and the row's ID.
 //
 // If the message has no event ID, its retry counts as running until the outcome is saved, even
 // after the lease expires. Older releases don't save the ID that they claim, so we couldn't wait
 // for that claim.
-const selectMessage = "select held_until > {now} or event_id = '' and leases > 0, " + // isRunning
-	"despite_claim or (\n\t\t" + countClaims + "\n\t) > 0, " + // hasClaim
-	"{bytes substr(context, 1, ?)}, {bytes substr(payload, 1, ?)} " +
-	"from {schema}idempotency_parked p where id = ? limit 1"
+const selectMessage = `select held_until > {now} or event_id = '' and leases > 0, despite_claim or (
+		` + countClaims + `
+	) > 0, {bytes substr(context, 1, ?)}, {bytes substr(payload, 1, ?)} from {schema}idempotency_parked p where id = ? limit 1`
 
 // readMessage reads an event, truncating its notes and payload to maxBytes each.
 func (t *Table) readMessage(

@@ -10,7 +10,8 @@ import (
 )
 
 // fingerprintSuffixBytes is the length of the fingerprint suffix that all copies of an event share,
-// however their payloads are formatted.
+// however their payloads are formatted. It must equal shortDigestSize in internal/core/event, which
+// builds the fingerprints.
 const fingerprintSuffixBytes = 24
 
 // incomingEvent is an event that's about to be parked, with every column that can be computed

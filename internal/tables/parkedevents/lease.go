@@ -124,8 +124,7 @@ func (tx nameTx) leaseAndLoad(ctx context.Context, ids []int64, duration time.Du
 
 func (tx nameTx) startLeases(ctx context.Context, ids []int64, duration time.Duration) error {
 	list, idArgs := inList(ids)
-	statement := tx.expand("update {schema}idempotency_parked {byID} set held_until = {now} + ?, leases = leases + 1" +
-		" where id in " + list + " {bounded}")
+	statement := tx.expand(`update {schema}idempotency_parked {byID} set held_until = {now} + ?, leases = leases + 1 where id in ` + list + " {bounded}")
 	args := append([]any{duration.Microseconds()}, idArgs...)
 	return tx.exec(ctx, statement, args...)
 }

@@ -13,19 +13,12 @@ const (
 	maxPageSize     = 1000
 )
 
-// selectSummaries must be followed by a condition. Its arguments are the maximum lengths of the
-// topic and the ordering key.
-const selectSummaries = "select id, name, subscriber_id, event_id, " +
-	"{bytes substr(topic, 1, ?)}, {bytes substr(event_key, 1, ?)}, state,\n\t\t\t" +
-	"held_until > {now}, " + // IsRunning
-	"line is null, " + // IsAside
-	"{bytes error}, error_group, attempts, " +
-	"case line_events when 0 then 0 else line_events - 1 end, " + // Behind
-	"bytes,\n\t\t\t" +
-	"parked_at, " +
-	"case when error is not null then failed_at end, " + // FailedAt
-	"case when state in ('retrying', 'unavailable') then due_at end\n\t\t" + // DueAt
-	"from {schema}idempotency_parked where "
+// selectSummaries has the columns for [scanSummary], and must be followed by a condition. Its
+// arguments are the maximum lengths of the topic and the ordering key.
+const selectSummaries = `select id, name, subscriber_id, event_id, {bytes substr(topic, 1, ?)}, {bytes substr(event_key, 1, ?)}, state,
+			held_until > {now}, line is null, {bytes error}, error_group, attempts, case line_events when 0 then 0 else line_events - 1 end, bytes,
+			parked_at, case when error is not null then failed_at end, case when state in ('retrying', 'unavailable') then due_at end
+		from {schema}idempotency_parked where `
 
 // List implements [parked.Operator].
 func (t *Table) List(ctx context.Context, q parked.Query) ([]parked.Summary, error) {
@@ -63,8 +56,7 @@ func newListFilter(q parked.Query) listFilter {
 		filter.and("{raw event_id} = ?", []byte(q.EventID))
 	}
 	if q.Search != "" {
-		const matchesSearch = "{inText event_id} or {inText name} or {inText subscriber_id} or " +
-			"{inBytes event_key} or {inBytes error} or {raw error_group} = ? and " + isHead
+		const matchesSearch = `{inText event_id} or {inText name} or {inText subscriber_id} or {inBytes event_key} or {inBytes error} or {raw error_group} = ? and ` + isHead
 		search := []byte(q.Search)
 		filter.and(matchesSearch, search, search, search, search, search, search) // once per column
 	}

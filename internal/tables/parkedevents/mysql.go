@@ -50,12 +50,8 @@ func (mySQL) placeholders() tables.Placeholders {
 
 // gateCondition leaves {arg} in each subquery for an optional locking clause.
 func (mySQL) gateCondition(queueHash, eventHash string) string {
-	hasQueue := "(select 1 from {schema}idempotency_parked force index (idempotency_parked_line) " +
-		"where line = " + queueHash + " limit 1 {arg})"
-	hasEvent := "(select 1 from {schema}idempotency_parked force index (idempotency_parked_event) " +
-		"where event_hash = " + eventHash + " and line is not null limit 1 {arg})"
-
-	return "coalesce(" + hasQueue + ",\n\t\t\t" + hasEvent + ", 0)"
+	return `coalesce((select 1 from {schema}idempotency_parked force index (idempotency_parked_line) where line = ` + queueHash + ` limit 1 {arg}),
+			(select 1 from {schema}idempotency_parked force index (idempotency_parked_event) where event_hash = ` + eventHash + ` and line is not null limit 1 {arg}), 0)`
 }
 
 func (mySQL) checkTables(ctx context.Context, db *sql.DB, schema string) error {

@@ -34,8 +34,7 @@ func (postgreSQL) placeholders() tables.Placeholders {
 		"forUpdate":    "for update",
 		"skipLocked":   "for update skip locked",
 
-		"pairs": "(select k ->> 0 as asked_line, k ->> 1 as asked_event from json_array_elements(?::text::json) k) " +
-			"pairs",
+		"pairs": `(select k ->> 0 as asked_line, k ->> 1 as asked_event from json_array_elements(?::text::json) k) pairs`,
 	}
 }
 
@@ -46,8 +45,7 @@ func (postgreSQL) gateCondition(queueHash, eventHash string) string {
 // checkTables consults the catalog rather than trying the tables, because the server logs every
 // query that fails.
 func (postgreSQL) checkTables(ctx context.Context, db *sql.DB, schema string) error {
-	const query = "select has_table_privilege(to_regclass($1), 'select') " +
-		"and has_table_privilege(to_regclass($2), 'select')"
+	const query = `select has_table_privilege(to_regclass($1), 'select') and has_table_privilege(to_regclass($2), 'select')`
 
 	var mayRead sql.NullBool // NULL if a table is missing
 	err := db.QueryRowContext(ctx, query, schema+"idempotency_parked", schema+"idempotency_parked_name").Scan(&mayRead)
@@ -78,9 +76,7 @@ type indexScanDialect struct {
 func (d indexScanDialect) Begin(ctx context.Context, conn *sql.Conn) error {
 	//nolint:gosec // All parts are constants.
 	statement := tables.BeginOwn +
-		"; set local enable_seqscan = off" +
-		"; set local enable_bitmapscan = off" +
-		"; set local idle_in_transaction_session_timeout = '25s'"
+		`; set local enable_seqscan = off; set local enable_bitmapscan = off; set local idle_in_transaction_session_timeout = '25s'`
 	if d.durability == mayBeLost {
 		statement += "; set local synchronous_commit = off"
 	}

@@ -16,8 +16,7 @@ const isTableSmall = `(select pg_relation_size('{schema}idempotency_parked') <= 
 
 // selectQueuedHashes returns the queue hash and event hash of every queued event as the keys of a
 // JSON object. The object serves as a set, so its values mean nothing.
-const selectQueuedHashes = `select coalesce(jsonb_object_agg(line, 0) || jsonb_object_agg(event_hash, 0), '{}') ` +
-	`from {schema}idempotency_parked where line is not null`
+const selectQueuedHashes = `select coalesce(jsonb_object_agg(line, 0) || jsonb_object_agg(event_hash, 0), '{}') from {schema}idempotency_parked where line is not null`
 
 // countOnPostgreSQL is a prefix for [Statements.insert] that adds the event to the totals of its
 // queue and name. It shares the insert's 25 arguments, in which $1 is the name and $6 the event's
@@ -57,25 +56,20 @@ const finishOnPostgreSQL = `with gone as (
 // The subquery around $1 hides the number of IDs from the planner, so that the server reuses one
 // plan.
 const deleteFinished = `delete from {schema}idempotency_parked g
-		where id = any((select $1::text::bigint[])::bigint[]) ` +
-	`and event_hash || id = any($2::text::text[]) and state <> 'behind'
+		where id = any((select $1::text::bigint[])::bigint[]) and event_hash || id = any($2::text::text[]) and state <> 'behind'
 		returning array_position($2::text::text[], event_hash || id) as asked, line_events, line_bytes, bytes,
-			(select id from {schema}idempotency_parked ` +
-	`where g.line_events <> 1 and line = g.line and place > g.place order by place limit 1) as next_id`
+			(select id from {schema}idempotency_parked where g.line_events <> 1 and line = g.line and place > g.place order by place limit 1) as next_id`
 
 // promoteSuccessors makes each next event the head of its queue. (lease > 0)::int is 1 if the event
 // is also to be leased, and 0 otherwise.
 //
 // The second condition on p.id keeps the join from scanning the whole index.
-const promoteSuccessors = `update {schema}idempotency_parked p ` +
-	`set line_events = g.line_events - 1, line_bytes = g.line_bytes - g.bytes, state = 'retrying',
-			due_at = {now}, joined = $5, ` +
-	`held_until = (lease > 0)::int * ({now} + lease), leases = leases + (lease > 0)::int
+const promoteSuccessors = `update {schema}idempotency_parked p set line_events = g.line_events - 1, line_bytes = g.line_bytes - g.bytes, state = 'retrying',
+			due_at = {now}, joined = $5, held_until = (lease > 0)::int * ({now} + lease), leases = leases + (lease > 0)::int
 		from (select *, ($3::text::bigint[])[asked] as lease from gone) g
 		where p.id = next_id and p.id = any(array(select next_id from gone))
 		returning p.*, asked, lease`
 
 // subtractFinished takes the deleted events off the name's totals.
-const subtractFinished = `update {schema}idempotency_parked_name n ` +
-	`set (events, bytes) = (select n.events - count(*), n.bytes - coalesce(sum(bytes), 0) from gone)
+const subtractFinished = `update {schema}idempotency_parked_name n set (events, bytes) = (select n.events - count(*), n.bytes - coalesce(sum(bytes), 0) from gone)
 		where name = $4`

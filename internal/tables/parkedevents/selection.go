@@ -139,7 +139,7 @@ type groupToken struct {
 	group    string
 }
 
-const groupTokenFormat = "%x.%d.%s"
+const groupTokenFormat = "%x.%d.%s" //nolint:gosec // This is a format, not a credential.
 
 func parseGroupToken(text string) (groupToken, error) {
 	groupIDLength := len(parked.GroupOf(""))

@@ -40,18 +40,13 @@ func (sqlite) placeholders() tables.Placeholders {
 		"forUpdate":    "",
 		"skipLocked":   "",
 
-		"pairs": "(select json_extract(value, '$[0]') as asked_line, json_extract(value, '$[1]') as asked_event " +
-			"from json_each(?))",
+		"pairs": `(select json_extract(value, '$[0]') as asked_line, json_extract(value, '$[1]') as asked_event from json_each(?))`,
 	}
 }
 
 func (sqlite) gateCondition(queueHash, eventHash string) string {
-	hasQueue := "exists (select 1 from main.idempotency_parked indexed by idempotency_parked_line " +
-		"where line = " + queueHash + ")"
-	hasEvent := "exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event " +
-		"where event_hash = " + eventHash + " and line is not null)"
-
-	return hasQueue + "\n\t\t\tor " + hasEvent
+	return `exists (select 1 from main.idempotency_parked indexed by idempotency_parked_line where line = ` + queueHash + `)
+			or exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event where event_hash = ` + eventHash + " and line is not null)"
 }
 
 func (sqlite) checkTables(ctx context.Context, db *sql.DB, schema string) error {

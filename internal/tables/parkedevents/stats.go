@@ -10,22 +10,15 @@ import (
 
 const countStuck = "count(case state when 'stuck' then 1 end)"
 
-// selectStats summarizes each name that has events or was served recently. All three arguments are
-// the period that counts as recent.
+// selectStats summarizes each name that has events or was served recently, in the columns for
+// [scanStats]. All three arguments are the period that counts as recent.
 //
 // The join repeats the name's row for each head, so max only serves to pick that row's values.
-const selectStats = "select n.name, max(n.events), max(n.bytes), max(served_at), " +
-	"max(served_at) > {now} - ?, " + // IsServed
-	"max(full_at) > {now} - ?,\n\t\t\t" + // IsFull
-	"count(case state when 'retrying' then 1 end), " +
-	"count(case state when 'unavailable' then 1 end), " +
-	countStuck + ",\n\t\t\t" +
-	"min(parked_at), " + // Oldest
-	"min(case state when 'stuck' then parked_at end)\n\t\t" + // OldestStuck
-	"from {schema}idempotency_parked_name n " +
-	"left join {schema}idempotency_parked p {by due} on p.name = n.name and " + isHead + `
-		where served_at > {now} - ? ` +
-	`or exists (select 1 from {schema}idempotency_parked e {by due} where e.name = n.name)
+const selectStats = `select n.name, max(n.events), max(n.bytes), max(served_at), max(served_at) > {now} - ?, max(full_at) > {now} - ?,
+			count(case state when 'retrying' then 1 end), count(case state when 'unavailable' then 1 end), ` + countStuck + `,
+			min(parked_at), min(case state when 'stuck' then parked_at end)
+		from {schema}idempotency_parked_name n left join {schema}idempotency_parked p {by due} on p.name = n.name and ` + isHead + `
+		where served_at > {now} - ? or exists (select 1 from {schema}idempotency_parked e {by due} where e.name = n.name)
 		group by n.name order by n.name limit 10000`
 
 // Stats implements [parked.Operator].
@@ -65,10 +58,8 @@ const selectGroups = `select g.*, (select {bytes error} from {schema}idempotency
 // selectGroupTotals has every column for [scanGroup] except the error. It takes the maximum number
 // of groups.
 const selectGroupTotals = `select name, error_group, max(joined) as revision, min(id) as first_id, count(*) as events,
-				count(case state when 'unavailable' then 1 end) as unavailable, ` +
-	countStuck + ` as stuck, sum(line_events - 1) as behind, min(parked_at) as oldest
-			from {schema}idempotency_parked where ` + isHead + ` group by name, error_group ` +
-	`order by ` + countStuck + ` = 0, events desc, first_id limit ?`
+				count(case state when 'unavailable' then 1 end) as unavailable, ` + countStuck + ` as stuck, sum(line_events - 1) as behind, min(parked_at) as oldest
+			from {schema}idempotency_parked where ` + isHead + ` group by name, error_group order by ` + countStuck + ` = 0, events desc, first_id limit ?`
 
 // Groups implements [parked.Operator].
 func (t *Table) Groups(ctx context.Context, limit int) ([]parked.Group, error) {
@@ -124,8 +115,7 @@ func (t *Table) Errors(ctx context.Context, token string, limit int) (parked.Err
 
 // selectProgress returns the fields of [parked.Progress] for the heads that were already parked at
 // a given time. Its third argument is the name, and the others are all that time.
-const selectProgress = `select {now}, ` +
-	`count(case when failed_at <= ? and state = 'retrying' and due_at <= {now} then 1 end),
+const selectProgress = `select {now}, count(case when failed_at <= ? and state = 'retrying' and due_at <= {now} then 1 end),
 		count(case when failed_at > ? then 1 end) ` + fromHeads + " and parked_at <= ? limit 1"
 
 // Progress implements [parked.Operator].

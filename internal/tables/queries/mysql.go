@@ -7,16 +7,14 @@ const (
 	// GROUP BY skips through the index from one subscriber to the next. With ORDER BY in a
 	// subquery, MySQL would sort all the claims instead.
 	mySQLSubscribers = `with subscriber (id, oldest, newest) as (
-				select subscriber_id, min(claimed_at), max(claimed_at) ` +
-		`from {schema}idempotency_claim force index (idempotency_claim_age) group by subscriber_id
+				select subscriber_id, min(claimed_at), max(claimed_at) from {schema}idempotency_claim force index (idempotency_claim_age) group by subscriber_id
 			)`
 
 	// mySQLSubscriberClaims selects the claims of subscriber s.
 	mySQLSubscriberClaims = `from {schema}idempotency_claim c where c.subscriber_id = s.id`
 
 	// mySQLMessageClaim selects the claim of stored message p.
-	mySQLMessageClaim = `from {schema}idempotency_claim c ` +
-		`where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
+	mySQLMessageClaim = `from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
 
 	// mySQLUnpublishedTotals has each subscriber's number of events with stored messages, and the
 	// time of the oldest.
@@ -32,8 +30,7 @@ const (
 					(select count(*) ` + mySQLSubscriberClaims + `), {maxCounted})`
 
 	// mySQLMessages selects the stored messages of subscriber $1.
-	mySQLMessages = `from {schema}idempotency_produced_message p force index (primary) ` +
-		`where p.subscriber_id = $1`
+	mySQLMessages = `from {schema}idempotency_produced_message p force index (primary) where p.subscriber_id = $1`
 
 	// mySQLAllRows is for statements that need a LIMIT clause but aren't meant to reach it.
 	mySQLAllRows = `limit 1000000`
@@ -46,23 +43,19 @@ func mySQLStatements(fill tables.Filler) Statements {
 	const inPart = `from {schema}idempotency_claim force index (idempotency_claim_age)
 		where subscriber_id = $1 and claimed_at >= cast($2 as datetime(3)) and claimed_at < cast($3 as datetime(3))`
 	const inBatch = `from {schema}idempotency_claim c force index (idempotency_claim_age)
-				where subscriber_id = $1 and claimed_at > cast($2 as datetime(6)) ` +
-		`and claimed_at <= cast($3 as datetime(6))`
+				where subscriber_id = $1 and claimed_at > cast($2 as datetime(6)) and claimed_at <= cast($3 as datetime(6))`
 
 	return Statements{
 		forgetProduced: fill(`delete {schema}idempotency_produced_message
-			from {schema}idempotency_produced_message force index (primary) `+
-			`where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
+			from {schema}idempotency_produced_message force index (primary) where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
 
-		forgetClaim: fill(`delete from {schema}idempotency_claim `+
-			`where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
+		forgetClaim: fill(`delete from {schema}idempotency_claim where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
 
 		unpublished: fill(`select subscriber_id, event_id, topic, concat(claimed_at), messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
 					(select c.topic ` + mySQLMessageClaim + `) as topic,
 					(select c.claimed_at ` + mySQLMessageClaim + `) as claimed_at
-				from {schema}idempotency_produced_message p ` +
-			`where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
+				from {schema}idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
 			) event where claimed_at <= utc_timestamp(6) - interval $2 second order by claimed_at limit $3`),
 
 		stats: fill(mySQLSubscribers + `, ` + mySQLUnpublishedTotals + `
@@ -72,10 +65,10 @@ func mySQLStatements(fill tables.Filler) Statements {
 			from subscriber s left join unpublished u on u.subscriber_id = s.id order by s.id`),
 		statsLimit: maxCountedClaims,
 
+		// The subquery finds the oldest remaining claims, so its maximum is where the batch ends.
 		oldest: fill(`select concat(max(claimed_at)) from (
 				select claimed_at from {schema}idempotency_claim
-				where subscriber_id = $1 and claimed_at < utc_timestamp(6) - interval $2 second ` +
-			`and claimed_at > cast($3 as datetime(6))
+				where subscriber_id = $1 and claimed_at < utc_timestamp(6) - interval $2 second and claimed_at > cast($3 as datetime(6))
 				order by claimed_at limit {batchSize}
 			) batch`),
 
@@ -95,8 +88,7 @@ func mySQLStatements(fill tables.Filler) Statements {
 			(select claimed_at ` + inPart + ` order by claimed_at limit 1 offset {halfSampleOffset}) as early,
 			(select claimed_at ` + inPart + ` order by claimed_at desc limit 1 offset {halfSampleOffset}) as late`),
 
-		lastProcessed: fill(`select concat(claimed_at) ` +
-			`from {schema}idempotency_claim force index (idempotency_claim_age)
+		lastProcessed: fill(`select concat(claimed_at) from {schema}idempotency_claim force index (idempotency_claim_age)
 			where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
 	}
 }
@@ -124,7 +116,6 @@ func vitessStatements(fill tables.Filler) Statements {
 
 	// A tablet adds a LIMIT to any DELETE from one table that lacks it, even in the multi-table
 	// syntax used for MySQL, where LIMIT is a syntax error.
-	s.forgetProduced = fill(`delete from {schema}idempotency_produced_message `+
-		`where {onShard}subscriber_id = $1 and event_id = $2 `+mySQLAllRows, "onShard")
+	s.forgetProduced = fill(`delete from {schema}idempotency_produced_message where {onShard}subscriber_id = $1 and event_id = $2 `+mySQLAllRows, "onShard")
 	return s
 }

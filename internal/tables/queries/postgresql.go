@@ -8,8 +8,7 @@ const (
 	pgSubscribers = `with recursive subscriber (id) as (
 				select min(subscriber_id) from {schema}idempotency_claim
 				union all
-				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) ` +
-		`from subscriber s where s.id is not null
+				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
 			)`
 
 	// pgSubscriberClaims selects the claims of subscriber s.
@@ -17,8 +16,7 @@ const (
 
 	// pgMessageClaim selects the claim of stored message p. It's used in subqueries because,
 	// depending on the statistics, a join could scan the whole table.
-	pgMessageClaim = `from {schema}idempotency_claim c ` +
-		`where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
+	pgMessageClaim = `from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
 
 	// pgUnpublishedTotals has each subscriber's number of events with stored messages, and the time
 	// of the oldest.
@@ -37,8 +35,7 @@ const (
 	pgEstimatedClaims = `select (t.reltuples * v.frequency)::bigint
 					from pg_class t
 					join pg_namespace n on n.oid = t.relnamespace
-					join pg_stats a ` +
-		`on a.schemaname = n.nspname and a.tablename = t.relname and a.attname = 'subscriber_id',
+					join pg_stats a on a.schemaname = n.nspname and a.tablename = t.relname and a.attname = 'subscriber_id',
 					unnest(a.most_common_vals::text::text[], a.most_common_freqs) v (id, frequency)
 					where t.oid = to_regclass('{schema}idempotency_claim') and v.id = s.id`
 
@@ -50,16 +47,13 @@ const (
 	// estimated from there up.
 	pgClaimCount = `(select case when count(*) < ` + pgEstimateThreshold + ` then count(*) else greatest(count(*), (
 					` + pgEstimatedClaims + `
-				)) end from (select ` + pgSubscriberClaims +
-		` order by c.claimed_at limit ` + pgEstimateThreshold + `) few)`
+				)) end from (select ` + pgSubscriberClaims + ` order by c.claimed_at limit ` + pgEstimateThreshold + `) few)`
 
 	// pgPartList has a row for each part of a period. $2 is the result of [partsAsJSON].
-	pgPartList = `(select (bounds ->> 0)::timestamptz as first, (bounds ->> 1)::timestamptz as last ` +
-		`from json_array_elements($2::text::json) bounds) part`
+	pgPartList = `(select (bounds ->> 0)::timestamptz as first, (bounds ->> 1)::timestamptz as last from json_array_elements($2::text::json) bounds) part`
 
 	// pgPartClaims selects the claims of subscriber $1 in one row of pgPartList.
-	pgPartClaims = `from {schema}idempotency_claim c ` +
-		`where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last`
+	pgPartClaims = `from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last`
 )
 
 // postgreSQLStatements returns the SQL for PostgreSQL. OFFSET 0 keeps the planner from turning a
@@ -69,13 +63,11 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 	const (
 		inBatch     = `from {schema}idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3`
 		hasMessages = `exists (select 1 from {schema}idempotency_produced_message p
-				where p.subscriber_id = idempotency_claim.subscriber_id ` +
-			`and p.event_id = idempotency_claim.event_id offset 0)`
+				where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id offset 0)`
 	)
 
 	return Statements{
-		forgetProduced: fill(`delete from {schema}idempotency_produced_message ` +
-			`where subscriber_id = $1 and event_id = $2`),
+		forgetProduced: fill(`delete from {schema}idempotency_produced_message where subscriber_id = $1 and event_id = $2`),
 
 		forgetClaim: fill(`delete from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2`),
 
@@ -83,8 +75,7 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 				select p.subscriber_id, p.event_id, count(*) as messages,
 					(select c.topic ` + pgMessageClaim + `) as topic,
 					(select c.claimed_at ` + pgMessageClaim + `) as claimed_at
-				from {schema}idempotency_produced_message p ` +
-			`where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
+				from {schema}idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
 			) event where claimed_at <= now() - make_interval(secs => $2) order by claimed_at limit $3`),
 
 		stats: fill(pgSubscribers + `, ` + pgUnpublishedTotals + `
@@ -95,21 +86,19 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 				coalesce(u.events, 0), to_json(u.oldest)
 			from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id`),
 
+		// The subquery finds the oldest remaining claims, so its maximum is where the batch ends.
 		oldest: fill(`select to_json(max(claimed_at)) from (
 				select claimed_at from {schema}idempotency_claim
-				where subscriber_id = $1 and claimed_at < now() - make_interval(secs => $2) and claimed_at > $3 ` +
-			`order by claimed_at limit {batchSize}
+				where subscriber_id = $1 and claimed_at < now() - make_interval(secs => $2) and claimed_at > $3 order by claimed_at limit {batchSize}
 			) batch`),
 
 		purge:       fill(`delete ` + inBatch + ` and not ` + hasMessages),
 		forgetBatch: fill(`delete ` + inBatch + ` and topic not like $4 and not ` + hasMessages),
 
-		countBatch: fill(`select count(*), count(case when ` + hasMessages + ` then 1 end) ` +
-			inBatch + ` and topic not like $4`),
+		countBatch: fill(`select count(*), count(case when ` + hasMessages + ` then 1 end) ` + inBatch + ` and topic not like $4`),
 
 		subscribersOf: fill(pgSubscribers + `
-			select s.id from subscriber s ` +
-			`where exists (select 1 ` + pgSubscriberClaims + ` and c.event_id = $1 offset 0)`),
+			select s.id from subscriber s where exists (select 1 ` + pgSubscriberClaims + ` and c.event_id = $1 offset 0)`),
 
 		// Each part is counted only up to 60 (sampleSize). If its 30th claim from the start is
 		// older than its 30th from the end, it has at least that many, so the query skips the
@@ -129,7 +118,6 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 
 		name: `select current_database()::text`,
 
-		lastProcessed: fill(`select to_json(claimed_at) from {schema}idempotency_claim ` +
-			`where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
+		lastProcessed: fill(`select to_json(claimed_at) from {schema}idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
 	}
 }

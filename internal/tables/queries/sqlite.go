@@ -8,16 +8,14 @@ const (
 	sqliteSubscribers = `with recursive subscriber (id) as (
 				select min(subscriber_id) from main.idempotency_claim
 				union all
-				select (select min(c.subscriber_id) from main.idempotency_claim c where c.subscriber_id > s.id) ` +
-		`from subscriber s where s.id is not null
+				select (select min(c.subscriber_id) from main.idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
 			)`
 
 	// sqliteSubscriberClaims selects the claims of subscriber s.
 	sqliteSubscriberClaims = `from main.idempotency_claim c where c.subscriber_id = s.id`
 
 	// sqliteMessageClaim selects the claim of stored message p.
-	sqliteMessageClaim = `from main.idempotency_claim c ` +
-		`where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
+	sqliteMessageClaim = `from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
 
 	// sqliteUnpublishedTotals has each subscriber's number of events with stored messages, and the
 	// time of the oldest.
@@ -31,12 +29,10 @@ const (
 	sqliteCutoff = `strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')`
 
 	// sqlitePartList has a row for each part of a period. $2 is the result of [partsAsJSON].
-	sqlitePartList = `(select json_extract(value, '$[0]') as first, json_extract(value, '$[1]') as last ` +
-		`from json_each($2)) part`
+	sqlitePartList = `(select json_extract(value, '$[0]') as first, json_extract(value, '$[1]') as last from json_each($2)) part`
 
 	// sqlitePartClaims selects the claims of subscriber $1 in one row of sqlitePartList.
-	sqlitePartClaims = `from main.idempotency_claim c ` +
-		`where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last`
+	sqlitePartClaims = `from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last`
 )
 
 // sqliteStatements returns the SQL for SQLite, where the tables are always in the main schema.
@@ -56,8 +52,7 @@ func sqliteStatements(fill tables.Filler) Statements {
 				select p.subscriber_id, p.event_id, count(*) as messages,
 					(select c.topic ` + sqliteMessageClaim + `) as topic,
 					(select c.claimed_at ` + sqliteMessageClaim + `) as claimed_at
-				from main.idempotency_produced_message p ` +
-			`where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
+				from main.idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
 			) event where claimed_at <= ` + sqliteCutoff + ` order by claimed_at limit $3`,
 
 		stats: fill(sqliteSubscribers + `, ` + sqliteUnpublishedTotals + `
@@ -69,6 +64,7 @@ func sqliteStatements(fill tables.Filler) Statements {
 			from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id`),
 		statsLimit: maxCountedClaims,
 
+		// The subquery finds the oldest remaining claims, so its maximum is where the batch ends.
 		oldest: fill(`select max(claimed_at) from (
 				select claimed_at from main.idempotency_claim
 				where subscriber_id = $1 and claimed_at < ` + sqliteCutoff + ` and claimed_at > $3
@@ -78,8 +74,7 @@ func sqliteStatements(fill tables.Filler) Statements {
 		purge:       `delete ` + inBatch + ` and not ` + hasMessages,
 		forgetBatch: `delete ` + inBatch + ` and topic not like $4 and not ` + hasMessages,
 
-		countBatch: `select count(*), count(case when ` + hasMessages + ` then 1 end) ` +
-			inBatch + ` and topic not like $4`,
+		countBatch: `select count(*), count(case when ` + hasMessages + ` then 1 end) ` + inBatch + ` and topic not like $4`,
 
 		subscribersOf: sqliteSubscribers + `
 			select s.id from subscriber s where exists (select 1 ` + sqliteSubscriberClaims + ` and c.event_id = $1)`,
@@ -102,7 +97,6 @@ func sqliteStatements(fill tables.Filler) Statements {
 
 		name: `select file from pragma_database_list where name = 'main'`,
 
-		lastProcessed: `select claimed_at from main.idempotency_claim ` +
-			`where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`,
+		lastProcessed: `select claimed_at from main.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`,
 	}
 }

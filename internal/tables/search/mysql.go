@@ -21,23 +21,17 @@ func mySQLStatements(fill tables.Filler) Statements {
 		// The index covers the event ID but not the topic. Fetching the topic in a subquery means
 		// that the table is only read for rows that match.
 		claimMatches: fill(`{selectWithin $5} event_id, concat(claimed_at),
-			(select t.topic from {schema}idempotency_claim t force index (primary) ` +
-			`where t.subscriber_id = c.subscriber_id and t.event_id = c.event_id)
+			(select t.topic from {schema}idempotency_claim t force index (primary) where t.subscriber_id = c.subscriber_id and t.event_id = c.event_id)
 			` + fromClaims + `where subscriber_id = $1
-			and claimed_at > cast($2 as datetime(6)) and claimed_at <= cast($3 as datetime(6)) ` +
-			`and instr(event_id, $4) > 0`),
+			and claimed_at > cast($2 as datetime(6)) and claimed_at <= cast($3 as datetime(6)) and instr(event_id, $4) > 0`),
 
-		newestTopics: fill(`{selectWithin $3} topic` + fromClaims +
-			`where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit ` + topicSampleSize),
+		newestTopics: fill(`{selectWithin $3} topic` + fromClaims + `where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit ` + topicSampleSize),
 
-		callNames: fill(`{selectWithin $2} name, call_key` + fromCalls +
-			`where name < $1 order by name desc, call_key desc limit 1`),
+		callNames: fill(`{selectWithin $2} name, call_key` + fromCalls + `where name < $1 order by name desc, call_key desc limit 1`),
 
-		callBound: fill(`{selectWithin $4} call_key` + fromCalls +
-			`where name = $1 and call_key < $2 order by call_key desc limit 1 offset $3`),
+		callBound: fill(`{selectWithin $4} call_key` + fromCalls + `where name = $1 and call_key < $2 order by call_key desc limit 1 offset $3`),
 
-		callMatches: fill(`{selectWithin $5} call_key, concat(begun_at), answer is not null` + fromCalls +
-			`where name = $1
+		callMatches: fill(`{selectWithin $5} call_key, concat(begun_at), answer is not null` + fromCalls + `where name = $1
 			and call_key > $2 and call_key <= $3 and instr(call_key, $4) > 0`),
 	}
 }

@@ -8,16 +8,14 @@ const (
 	pgSubscribers = `with recursive subscriber (id) as (
 				select min(subscriber_id) from {schema}idempotency_claim
 				union all
-				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) ` +
-		`from subscriber s where s.id is not null
+				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
 			)`
 
 	// pgCallNames does the same for the names of calls.
 	pgCallNames = `with recursive names (name) as (
 				select min(name) from {schema}idempotency_call
 				union all
-				select (select min(c.name) from {schema}idempotency_call c where c.name > n.name) ` +
-		`from names n where n.name is not null
+				select (select min(c.name) from {schema}idempotency_call c where c.name > n.name) from names n where n.name is not null
 			)`
 )
 
@@ -27,31 +25,24 @@ const (
 func postgreSQLStatements(fill tables.Filler) Statements {
 	return Statements{
 		subscribers: fill(pgSubscribers + `
-			select s.id, to_json((select c.claimed_at from {schema}idempotency_claim c ` +
-			`where c.subscriber_id = s.id order by c.claimed_at desc limit 1))
+			select s.id, to_json((select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = s.id order by c.claimed_at desc limit 1))
 			from subscriber s where s.id is not null`),
 
 		claimBound: fill(`select to_json(claimed_at) from (
-				select claimed_at from {schema}idempotency_claim ` +
-			`where subscriber_id = $1 and claimed_at < $2 order by claimed_at desc limit 1 offset $3
+				select claimed_at from {schema}idempotency_claim where subscriber_id = $1 and claimed_at < $2 order by claimed_at desc limit 1 offset $3
 			) bound`),
 
 		claimMatches: fill(`select event_id, to_json(claimed_at), topic from {schema}idempotency_claim
-			where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3 ` +
-			`and position($4::bytea in textsend(event_id)) > 0 order by claimed_at desc`),
+			where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3 and position($4::bytea in textsend(event_id)) > 0 order by claimed_at desc`),
 
-		newestTopics: fill(`select topic from {schema}idempotency_claim ` +
-			`where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit ` + topicSampleSize),
+		newestTopics: fill(`select topic from {schema}idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit ` + topicSampleSize),
 
 		callNames: fill(pgCallNames + `
-			select n.name, (select c.key from {schema}idempotency_call c ` +
-			`where c.name = n.name order by c.key desc limit 1) from names n where n.name is not null`),
+			select n.name, (select c.key from {schema}idempotency_call c where c.name = n.name order by c.key desc limit 1) from names n where n.name is not null`),
 
-		callBound: fill(`select key from {schema}idempotency_call ` +
-			`where name = $1 and key < $2 order by key desc limit 1 offset $3`),
+		callBound: fill(`select key from {schema}idempotency_call where name = $1 and key < $2 order by key desc limit 1 offset $3`),
 
 		callMatches: fill(`select key, to_json(begun_at), answer is not null from {schema}idempotency_call
-			where name = $1 and key > $2 and key <= $3 ` +
-			`and position($4::bytea in textsend(key)) > 0 order by key desc`),
+			where name = $1 and key > $2 and key <= $3 and position($4::bytea in textsend(key)) > 0 order by key desc`),
 	}
 }

@@ -20,8 +20,7 @@ const noServerTimeout = 0
 // beginOnPostgreSQL begins a transaction with a statement timeout in milliseconds. It disables
 // sorting because, with stale statistics, the planner would read and sort the whole group for every
 // batch.
-const beginOnPostgreSQL = "begin read only, isolation level read committed; " +
-	"set local enable_sort = off; set local jit = off; set local statement_timeout = %d"
+const beginOnPostgreSQL = `begin read only, isolation level read committed; set local enable_sort = off; set local jit = off; set local statement_timeout = %d`
 
 // reader runs a search's queries with a server-side timeout. A context deadline isn't enough,
 // because some drivers just close the connection and leave the query running.

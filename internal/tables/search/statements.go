@@ -33,6 +33,5 @@ type Statements struct {
 // placeholders defines {selectWithin}, which starts a SELECT with a timeout in milliseconds.
 // MariaDB obeys the first SQL comment, and MySQL the second.
 var placeholders = tables.Placeholders{
-	"selectWithin": "/*M! set statement max_statement_time = {arg}e-3 for */ " +
-		"select /*+ max_execution_time({arg}) */",
+	"selectWithin": `/*M! set statement max_statement_time = {arg}e-3 for */ select /*+ max_execution_time({arg}) */`,
 }
