@@ -17,10 +17,7 @@ import (
 // See [consumer.start] for how it chooses a prefetch count, and [consumer.stop] for how it returns
 // unsettled messages to the queue.
 type consumer struct {
-	// The subscription provides the queue's name, and the config, connection and logger of its
-	// [Subscriber].
-	*subscription
-
+	sub     *subscription
 	channel *amqp091.Channel
 
 	// closeErrors receives the error that closed the channel, if there was one.
@@ -30,17 +27,20 @@ type consumer struct {
 	isStopped atomic.Bool
 
 	// probeStartedAt is zero unless the consumer started by fetching a single message to check its
-	// delivery count. See [consumer.probe].
+	// delivery count. It doesn't change after [consumer.start].
 	probeStartedAt time.Time
 
-	// probed is the delivery that the probe received, if any.
-	probed *amqp091.Delivery
+	// probed is nil unless [consumer.probe] received a delivery. After [consumer.start], only the
+	// subscription's goroutine uses it.
+	probed *probeResult
+
+	// stallLoggedAt is used only by the subscription's goroutine.
+	stallLoggedAt time.Time
 
 	// These keep a lasting problem, such as a lost connection, from being logged for every message.
 	logNearLimitOnce  sync.Once
 	logSuspectsOnce   sync.Once
 	settleLogThrottle logThrottle
-	stallLoggedAt     time.Time
 
 	// mu guards the fields below, and serializes the calls on channel that wait for a response.
 	mu sync.Mutex
@@ -68,10 +68,10 @@ func (s *subscription) startConsumer() (*consumer, error) {
 	}
 
 	c := &consumer{
-		subscription: s,
-		channel:      channel,
-		closeErrors:  channel.NotifyClose(make(chan *amqp091.Error, 1)),
-		unsettled:    map[uint64]bool{},
+		sub:         s,
+		channel:     channel,
+		closeErrors: channel.NotifyClose(make(chan *amqp091.Error, 1)),
+		unsettled:   map[uint64]bool{},
 	}
 
 	if err := s.declareTopology(channel, s.topic, s.queue); err != nil {
@@ -103,7 +103,7 @@ func (c *consumer) accept(delivery amqp091.Delivery) {
 	c.unsettled[delivery.DeliveryTag] = true
 	c.largestPayload = max(c.largestPayload, len(delivery.Body))
 
-	if c.prefetch == 1 {
+	if c.fetchesOneAtATimeLocked() {
 		c.raisePrefetchIfSafeLocked(delivery)
 	}
 }
@@ -140,36 +140,48 @@ func (c *consumer) prepareToSettleLocked(delivery amqp091.Delivery) {
 	// A single active consumer may have put off raising its prefetch count, because doing so lets
 	// another consumer take over the queue. Now that the handler is done, there's nothing for that
 	// consumer to overtake.
-	if c.prefetch == 1 && !c.isNearDeliveryLimit(delivery) {
+	if c.fetchesOneAtATimeLocked() && !c.isNearDeliveryLimit(delivery) {
 		c.raisePrefetchLocked()
 	}
 
 	delete(c.unsettled, delivery.DeliveryTag)
 }
 
+// fetchesOneAtATimeLocked reports whether the consumer still has the prefetch count that
+// [consumer.start] uses for crash protection.
+func (c *consumer) fetchesOneAtATimeLocked() bool {
+	return c.prefetch == 1
+}
+
 func (c *consumer) logSettleError(err error) {
 	if c.settleLogThrottle.allow(err) {
-		fields := c.logFields.Add(watermill.LogFields{"error": err})
-		c.logger.Info("Connection lost before the ack; RabbitMQ redelivers the message", fields)
+		fields := c.sub.logFields.Add(watermill.LogFields{"error": err})
+		c.sub.logger.Info("Connection lost before the ack; RabbitMQ redelivers the message", fields)
 	}
 }
 
 // register asks RabbitMQ to start sending deliveries, with at most prefetch of them unsettled at a
-// time. The caller must hold c.mu, except during [consumer.start], when no other goroutine has c
-// yet.
+// time.
 func (c *consumer) register(prefetch int) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	return c.registerLocked(prefetch)
+}
+
+func (c *consumer) registerLocked(prefetch int) error {
 	if err := c.channel.Qos(prefetch, 0 /* prefetchSize */, false /* global */); err != nil {
 		return err
 	}
 
 	deliveries, err := c.channel.Consume(
-		c.queue,
+		c.sub.queue,
 		c.consumerTag(),
 		false, // autoAck
-		c.config.Consume.Exclusive,
-		c.config.Consume.NoLocal,
+		c.sub.config.Consume.Exclusive,
+		c.sub.config.Consume.NoLocal,
 		false, // noWait
-		c.config.Consume.Arguments,
+		c.sub.config.Consume.Arguments,
 	)
 	if err != nil {
 		return err
@@ -188,5 +200,5 @@ func (c *consumer) unregisterLocked() error {
 
 // consumerTag identifies the consumer within its channel.
 func (c *consumer) consumerTag() string {
-	return cmp.Or(c.config.Consume.Consumer, c.queue)
+	return cmp.Or(c.sub.config.Consume.Consumer, c.sub.queue)
 }

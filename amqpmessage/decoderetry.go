@@ -8,6 +8,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
+	"github.com/ThreeDotsLabs/watermill/message"
 	amqp091 "github.com/rabbitmq/amqp091-go"
 )
 
@@ -24,6 +25,13 @@ const (
 	decodeOutageTimeout = 15 * time.Minute
 )
 
+// pendingDecode is a delivery that's waiting to be decoded in the background.
+type pendingDecode struct {
+	consumer   *consumer
+	delivery   amqp091.Delivery
+	receivedAt time.Time
+}
+
 // decodeLater decodes a delivery in the background, after any undecoded deliveries that may have
 // the same ordering key. firstErr is the error from the first attempt, or nil if there hasn't been
 // an attempt yet.
@@ -33,10 +41,10 @@ const (
 // retrying forever would block the ordering key. So the delivery is retried for a limited time,
 // which is longer if the failure looks like an outage.
 func (s *subscription) decodeLater(ctx context.Context, c *consumer, delivery amqp091.Delivery, firstErr error) {
-	receivedAt := time.Now()
+	pending := &pendingDecode{consumer: c, delivery: delivery, receivedAt: time.Now()}
 
 	s.decodeMu.Lock()
-	s.samples.addUndecoded(&delivery)
+	s.samples.addUndecoded(&pending.delivery)
 	s.decodeMu.Unlock()
 
 	s.decodeRetries.enqueue(s.keyFromHeaders(delivery), func(entry *queueEntry) {
@@ -45,10 +53,10 @@ func (s *subscription) decodeLater(ctx context.Context, c *consumer, delivery am
 		err := firstErr
 		isUntried := firstErr == nil
 		if isUntried {
-			err = s.decodeAndEnqueue(ctx, c, delivery)
+			err = s.decodeAndEnqueue(ctx, pending.consumer, pending.delivery)
 		}
 		if err != nil {
-			s.retryDecoding(ctx, c, &delivery, err, receivedAt)
+			s.retryDecoding(ctx, pending, err)
 		}
 	})
 }
@@ -60,11 +68,17 @@ func (s *subscription) keyFromHeaders(delivery amqp091.Delivery) string {
 	s.decodeMu.Lock()
 	defer s.decodeMu.Unlock()
 
+	delivery.Body = nil
+	msg, _ := Marshaler{}.Unmarshal(delivery) // This fails only for the zero Delivery.
+	return s.keyWithoutPayloadLocked(msg)
+}
+
+// keyWithoutPayloadLocked calls the user's key function on a message that has no payload, and
+// returns "" if the result can't be trusted. It modifies msg. The caller must hold s.decodeMu.
+func (s *subscription) keyWithoutPayloadLocked(msg *message.Message) string {
 	// The key function may panic on the missing payload, which leaves the key empty.
 	defer func() { _ = recover() }()
 
-	delivery.Body = nil
-	msg, _ := Marshaler{}.Unmarshal(delivery) // This fails only for the zero Delivery.
 	key := s.orderingKey(msg)
 
 	// The key function may have fallen back to the UUID only because the payload is missing, so
@@ -78,18 +92,11 @@ func (s *subscription) keyFromHeaders(delivery amqp091.Delivery) string {
 }
 
 // retryDecoding retries a delivery that failed with err. It returns once later messages can go
-// ahead, because it has either decoded the delivery or given up. delivery must be the pointer that
-// was added to s.samples, which recognizes it by address.
-func (s *subscription) retryDecoding(
-	ctx context.Context,
-	c *consumer,
-	delivery *amqp091.Delivery,
-	err error,
-	receivedAt time.Time,
-) {
+// ahead, because it has either decoded the delivery or given up.
+func (s *subscription) retryDecoding(ctx context.Context, pending *pendingDecode, err error) {
 	fields := s.logFields.Add(watermill.LogFields{
-		"message_uuid": formatValue(delivery.Headers[uuidHeader]),
-		"message_id":   delivery.MessageId,
+		"message_uuid": formatValue(pending.delivery.Headers[uuidHeader]),
+		"message_id":   pending.delivery.MessageId,
 	})
 	if s.mayBeTemporary(err) {
 		s.logger.Error("Cannot read message; trying again", err, fields)
@@ -98,7 +105,7 @@ func (s *subscription) retryDecoding(
 	for s.mayBeTemporary(err) {
 		// Decide before the attempt whether it's the last. If the check came afterwards and an
 		// outage ended in between, a healthy message would be mistaken for a malformed one.
-		isLastAttempt := !s.hasTimeToRetry(delivery, err, time.Since(receivedAt))
+		isLastAttempt := !s.hasTimeToRetry(pending, err)
 
 		// The last attempt skips the pause, so that deliveries whose time ran out while they were
 		// queued don't each add a delay.
@@ -108,7 +115,7 @@ func (s *subscription) retryDecoding(
 			}
 		}
 
-		err = s.decodeAndEnqueue(ctx, c, *delivery)
+		err = s.decodeAndEnqueue(ctx, pending.consumer, pending.delivery)
 		if err == nil {
 			return
 		}
@@ -117,7 +124,7 @@ func (s *subscription) retryDecoding(
 		}
 	}
 
-	s.skipUndecodable(ctx, c, *delivery, err, fields)
+	s.skipUndecodable(ctx, pending, err, fields)
 }
 
 // mayBeTemporary reports whether the marshaler could succeed on another attempt. DefaultMarshaler
@@ -128,16 +135,17 @@ func (s *subscription) mayBeTemporary(err error) bool {
 }
 
 // hasTimeToRetry reports whether a delivery is still within the time limit for its kind of failure.
-func (s *subscription) hasTimeToRetry(delivery *amqp091.Delivery, err error, waited time.Duration) bool {
+func (s *subscription) hasTimeToRetry(pending *pendingDecode, err error) bool {
+	waited := time.Since(pending.receivedAt)
 	if waited < decodeRetryTimeout {
 		return true
 	}
-	return waited < decodeOutageTimeout && s.isMarshalerDown(delivery, err)
+	return waited < decodeOutageTimeout && s.isMarshalerDown(pending, err)
 }
 
 // isMarshalerDown reports whether a failure looks like an outage, because either err is a network
 // error or the marshaler can't decode another delivery.
-func (s *subscription) isMarshalerDown(failed *amqp091.Delivery, err error) bool {
+func (s *subscription) isMarshalerDown(failed *pendingDecode, err error) bool {
 	var netErr net.Error
 	if errors.As(err, &netErr) {
 		return true
@@ -146,7 +154,7 @@ func (s *subscription) isMarshalerDown(failed *amqp091.Delivery, err error) bool
 	s.decodeMu.Lock()
 	defer s.decodeMu.Unlock()
 
-	sample := s.samples.otherThan(failed)
+	sample := s.samples.otherThan(&failed.delivery)
 	if sample == nil {
 		return false
 	}
@@ -159,28 +167,27 @@ func (s *subscription) isMarshalerDown(failed *amqp091.Delivery, err error) bool
 // dead-letter exchange keeps them as they arrived.
 func (s *subscription) skipUndecodable(
 	ctx context.Context,
-	c *consumer,
-	delivery amqp091.Delivery,
+	pending *pendingDecode,
 	err error,
 	fields watermill.LogFields,
 ) {
 	if hasDeadLetterExchange(s.config) || s.config.Consume.NoRequeueOnNack {
 		s.logger.Error("Cannot read message; rejecting it for the dead-letter exchange", err, fields)
-		c.reject(delivery)
+		pending.consumer.reject(pending.delivery)
 		return
 	}
 
 	// Rejecting the message could delete it, so keep retrying outside of its key's queue.
 	s.logger.Error("Cannot read message, and later ones overtake it; give the queue an x-dead-letter-exchange",
 		err, fields)
-	s.decodeRetries.Go(func() { s.retryDecodingIndefinitely(ctx, c, delivery) })
+	s.decodeRetries.Go(func() { s.retryDecodingIndefinitely(ctx, pending) })
 }
 
 // retryDecodingIndefinitely retries a delivery until it's decoded, ctx is canceled or the channel
 // closes.
-func (s *subscription) retryDecodingIndefinitely(ctx context.Context, c *consumer, delivery amqp091.Delivery) {
+func (s *subscription) retryDecodingIndefinitely(ctx context.Context, pending *pendingDecode) {
 	for {
-		if err := s.decodeAndEnqueue(ctx, c, delivery); err == nil {
+		if err := s.decodeAndEnqueue(ctx, pending.consumer, pending.delivery); err == nil {
 			return
 		}
 		if !sleep(ctx, decodeRetryInterval) {
@@ -217,7 +224,8 @@ func (d *decodeSamples) addUndecoded(delivery *amqp091.Delivery) {
 	}
 }
 
-// otherThan returns the best sample apart from failed, or nil if there isn't one.
+// otherThan returns the best sample apart from failed, or nil if there isn't one. It compares
+// deliveries by address.
 func (d *decodeSamples) otherThan(failed *amqp091.Delivery) *amqp091.Delivery {
 	for _, sample := range []*amqp091.Delivery{d.decoded, d.newest, d.secondNewest} {
 		if sample != nil && sample != failed {

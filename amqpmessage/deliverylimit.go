@@ -25,12 +25,12 @@ func (c *consumer) isNearDeliveryLimit(delivery amqp091.Delivery) bool {
 // can't see policies, so it assumes the server's default unless the queue's arguments set a limit.
 func (c *consumer) deliveryLimit() int64 {
 	// Going through a string covers every numeric type that the argument can have.
-	argument := formatValue(c.config.Queue.Arguments["x-delivery-limit"])
+	argument := formatValue(c.sub.config.Queue.Arguments["x-delivery-limit"])
 	if limit, err := strconv.ParseInt(argument, 10, 64); err == nil {
 		return limit
 	}
 
-	if c.connection.serverIsAtLeast(4, 0) {
+	if c.sub.connection.serverIsAtLeast(4, 0) {
 		return defaultDeliveryLimit
 	}
 	return noDeliveryLimit

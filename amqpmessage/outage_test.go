@@ -89,7 +89,7 @@ func subscribeWith(t *testing.T, r *registry) (deliver func(key, body string) an
 	require.NoError(t, err)
 	s := &subscription{Subscriber: subscriber, messages: make(chan *message.Message)}
 	t.Cleanup(s.waitForMessages)
-	consumer := &consumer{subscription: s, channel: &amqp091.Channel{}}
+	consumer := &consumer{sub: s, channel: &amqp091.Channel{}}
 	return func(key, body string) answers {
 		answer := make(answers, 1)
 		s.dispatch(t.Context(), consumer, amqp091.Delivery{Acknowledger: answer, Headers: amqp091.Table{"key": key}, Body: []byte(body)})

@@ -31,7 +31,7 @@ func (c *consumer) start() error {
 	}
 
 	startedAt := time.Now()
-	queue, err := c.connection.inspectQueue(c.queue)
+	queue, err := c.sub.connection.inspectQueue(c.sub.queue)
 	if err != nil {
 		// Consuming may still work, so go on without crash protection. If the connection or the
 		// queue is gone, register reports it.
@@ -39,14 +39,14 @@ func (c *consumer) start() error {
 	}
 
 	hasBacklog := queue.Messages != 0
-	isStandby := queue.Consumers > 0 && hasSingleActiveConsumer(c.config)
+	isStandby := queue.Consumers > 0 && hasSingleActiveConsumer(c.sub.config)
 	isCompeting := queue.Consumers > 0 && !isStandby
 
 	switch {
 	case hasBacklog && isStandby:
 		// The active consumer may still be checking its first message. Give it time to re-register,
 		// or this one would take over in the gap.
-		sleep(c.closing, c.standbyPause)
+		sleep(c.sub.closing, c.sub.standbyPause)
 		return c.register(c.fullPrefetch())
 
 	case hasBacklog:
@@ -68,15 +68,15 @@ func (c *consumer) start() error {
 func (c *consumer) needsCrashProtection() bool {
 	// Users choose a single active consumer because they need ordering, and with a dead-letter
 	// exchange, messages that reach the limit aren't lost.
-	prefersOrder := hasSingleActiveConsumer(c.config) && hasDeadLetterExchange(c.config)
+	prefersOrder := hasSingleActiveConsumer(c.sub.config) && hasDeadLetterExchange(c.sub.config)
 
-	return mayBeQuorumQueue(c.config, c.queue) && c.deliveryLimit() >= 0 && !prefersOrder
+	return mayBeQuorumQueue(c.sub.config, c.sub.queue) && c.deliveryLimit() >= 0 && !prefersOrder
 }
 
 // fullPrefetch returns the prefetch count to use when the consumer isn't limited to one message.
 // AMQP sends the count as a 16-bit number.
 func (c *consumer) fullPrefetch() int {
-	prefetch := max(prefetchPerSlot*c.concurrency, c.extendedPrefetch)
+	prefetch := max(prefetchPerSlot*c.sub.concurrency, c.extendedPrefetch)
 	return min(prefetch, math.MaxUint16)
 }
 
@@ -87,8 +87,8 @@ func (c *consumer) raisePrefetchIfSafeLocked(delivery amqp091.Delivery) {
 		c.logNearLimitOnce.Do(func() {
 			err := fmt.Errorf("a message had %d failed deliveries; find out why the service stops",
 				failedDeliveries(delivery))
-			c.logger.Error("Fetching one message at a time, so that the others do not reach the delivery limit; "+
-				"another crash changes their order", err, c.logFields)
+			c.sub.logger.Error("Fetching one message at a time, so that the others do not reach the delivery limit; "+
+				"another crash changes their order", err, c.sub.logFields)
 		})
 		return
 	}
@@ -110,5 +110,5 @@ func (c *consumer) raisePrefetchLocked() {
 	if err := c.unregisterLocked(); err != nil {
 		return
 	}
-	_ = c.register(c.fullPrefetch())
+	_ = c.registerLocked(c.fullPrefetch())
 }

@@ -3,6 +3,8 @@ package amqpmessage
 import (
 	"context"
 	"time"
+
+	amqp091 "github.com/rabbitmq/amqp091-go"
 )
 
 // A consumer that finds a backlog probes it: it fetches one message, and re-registers with its full
@@ -22,6 +24,12 @@ const (
 	takeoverPollInterval = 100 * time.Millisecond
 )
 
+// probeResult holds the delivery that a probe received until the subscription can dispatch it.
+type probeResult struct {
+	delivery   amqp091.Delivery
+	isAccepted bool
+}
+
 // probe fetches the first message of a backlog and accepts it, which raises the prefetch count if
 // that's safe. This happens before Subscribe returns, because a service that stopped right after
 // starting would otherwise return that message alone and put it out of order.
@@ -37,25 +45,31 @@ func (c *consumer) probe() error {
 			return nil
 		}
 
-		c.probed = &delivery
+		c.probed = &probeResult{delivery: delivery}
 		if !c.isPreviousConsumerBusy() {
 			c.accept(delivery)
+			c.probed.isAccepted = true
 		}
-	case <-time.After(c.standbyPause):
+	case <-time.After(c.sub.standbyPause):
 		// Another consumer may have taken the backlog. The prefetch count stays at one until a
 		// message arrives.
 	}
 	return nil
 }
 
-// finishProbe accepts c.probed if probe couldn't, because the previous consumer was still busy. It
-// runs before anything is dispatched, so it can read c.unsettled without the lock.
-func (c *consumer) finishProbe(ctx context.Context) {
-	isAccepted := len(c.unsettled) > 0
-	if !isAccepted {
-		c.awaitPreviousConsumer(ctx)
-		c.accept(*c.probed)
+// finishProbe returns the probed delivery, or nil if there isn't one. If the previous consumer was
+// still busy during the probe, it first waits for that consumer and accepts the delivery.
+func (c *consumer) finishProbe(ctx context.Context) *amqp091.Delivery {
+	if c.probed == nil {
+		return nil
 	}
+
+	if !c.probed.isAccepted {
+		c.awaitPreviousConsumer(ctx)
+		c.accept(c.probed.delivery)
+		c.probed.isAccepted = true
+	}
+	return &c.probed.delivery
 }
 
 // awaitPreviousConsumer waits until c can process messages without overtaking the consumer that it
@@ -72,11 +86,11 @@ func (c *consumer) awaitPreviousConsumer(ctx context.Context) {
 // one still has a message. That happens when two instances start at the same instant: both probe,
 // and the second takes over when the first re-registers.
 func (c *consumer) isPreviousConsumerBusy() bool {
-	if !hasSingleActiveConsumer(c.config) || c.probeStartedAt.IsZero() {
+	if !hasSingleActiveConsumer(c.sub.config) || c.probeStartedAt.IsZero() {
 		return false
 	}
 
-	queue, err := c.connection.inspectQueue(c.queue)
+	queue, err := c.sub.connection.inspectQueue(c.sub.queue)
 	if err != nil {
 		// Risk overtaking the previous consumer, since a lasting error would otherwise block the
 		// queue forever.
@@ -92,5 +106,5 @@ func (c *consumer) isPreviousConsumerBusy() bool {
 // pause and registered by now, allowing a 10% margin. If c didn't probe, probeStartedAt is the zero
 // time, so the pause counts as over.
 func (c *consumer) mayHaveStandby() bool {
-	return hasSingleActiveConsumer(c.config) && time.Since(c.probeStartedAt) >= c.standbyPause*9/10
+	return hasSingleActiveConsumer(c.sub.config) && time.Since(c.probeStartedAt) >= c.sub.standbyPause*9/10
 }

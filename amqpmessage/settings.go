@@ -2,6 +2,7 @@ package amqpmessage
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -16,7 +17,8 @@ func logIgnoredSubscriberSettings(config amqp.Config, logger watermill.LoggerAda
 	}
 
 	if hasCustomQos(config) {
-		logIgnored("Consume.Qos", "it fetches 4 times as many messages as it handles at once")
+		instead := fmt.Sprintf("it fetches %d times as many messages as it handles at once", prefetchPerSlot)
+		logIgnored("Consume.Qos", instead)
 	}
 	if config.Consume.NoWait {
 		logIgnored("Consume.NoWait", "it waits for RabbitMQ's answer")

@@ -67,7 +67,7 @@ func (c *consumer) extendPrefetch() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if c.extendedPrefetch > 0 || !canReregisterConsumer(c.config) {
+	if c.extendedPrefetch > 0 || !canReregisterConsumer(c.sub.config) {
 		return false
 	}
 
@@ -77,7 +77,7 @@ func (c *consumer) extendPrefetch() bool {
 		return false
 	}
 
-	limitByCount := extendedPrefetchPerSlot * c.concurrency
+	limitByCount := extendedPrefetchPerSlot * c.sub.concurrency
 	limitBySize := extendedPrefetchBytes / max(c.largestPayload, 1)
 	extended := min(limitByCount, limitBySize)
 	if extended <= c.fullPrefetch() {

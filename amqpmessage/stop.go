@@ -48,18 +48,18 @@ func (c *consumer) interruptionCause() error {
 
 // shouldRequeueByNack reports whether nacking the messages is better than just closing the channel.
 func (c *consumer) shouldRequeueByNack(reason stopReason) bool {
-	if c.channel.IsClosed() || !mayBeQuorumQueue(c.config, c.queue) {
+	if c.channel.IsClosed() || !mayBeQuorumQueue(c.sub.config, c.sub.queue) {
 		return false
 	}
 
 	// The consumer has to unregister before it nacks. If it's still the single active consumer, a
 	// standby would then get later messages before the unsettled ones are back.
-	if reason == stopShutdown && hasSingleActiveConsumer(c.config) {
+	if reason == stopShutdown && hasSingleActiveConsumer(c.sub.config) {
 		return false
 	}
 
 	// Before RabbitMQ 4.3, a nack also counts as a failed delivery, and can reorder messages.
-	return c.connection.serverIsAtLeast(4, 3)
+	return c.sub.connection.serverIsAtLeast(4, 3)
 }
 
 // requeueUnsettledLocked unregisters the consumer, so that its messages don't come straight back,
@@ -99,7 +99,7 @@ func (c *consumer) fetchInTransitLocked() []uint64 {
 
 	var tags []uint64
 	for len(tags) < maxInTransit {
-		delivery, ok, err := c.channel.Get(c.queue, false /* autoAck */)
+		delivery, ok, err := c.channel.Get(c.sub.queue, false /* autoAck */)
 		if err != nil || !ok {
 			break
 		}
@@ -114,5 +114,5 @@ func (c *consumer) requeueUpToLocked(tag uint64) {
 
 	// A nack has no response, so force a round trip. If nacks piled up in the server, it could pass
 	// them on to the queue in any order.
-	_, _ = declarePassive(c.channel, c.queue)
+	_, _ = declarePassive(c.channel, c.sub.queue)
 }

@@ -96,9 +96,9 @@ func (s *subscription) run(ctx context.Context, c *consumer) {
 
 // receive dispatches c's deliveries until ctx is canceled or the consumer is interrupted.
 func (s *subscription) receive(ctx context.Context, c *consumer) {
-	if c.probed != nil {
-		c.finishProbe(ctx)
-		s.dispatch(ctx, c, *c.probed)
+	probed := c.finishProbe(ctx)
+	if probed != nil {
+		s.dispatch(ctx, c, *probed)
 	}
 
 	// Each registration with RabbitMQ has its own Go channel, so a different channel means that the
