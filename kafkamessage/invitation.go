@@ -8,8 +8,9 @@ import "github.com/ThreeDotsLabs/watermill/message"
 // an opaque token to link each invited event to the previous one.
 
 // maxInvitedPerSlot limits a partition's invited events, as a multiple of the subscriber's
-// concurrency, which is also the batch size. It leaves room for two running batches that have lent
-// out their slots, and a third that holds them.
+// concurrency, which is also the batch size. It has to cover at least three batches: two that are
+// running, and a third that has taken over their slots. That's possible because an event can lend
+// out its [slot], returning it to the pool before the event is acked.
 const maxInvitedPerSlot = 4
 
 // Invite implements [orderedLine]. It lets the next event in the queue start before this one is

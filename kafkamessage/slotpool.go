@@ -67,7 +67,7 @@ func (p *slotPool) holdReservation(ctx context.Context) {
 
 	for range granted {
 		<-p.freeReserved
-		<-p.taken
+		p.returnShared()
 	}
 }
 
@@ -84,6 +84,11 @@ func (p *slotPool) reservationsNeeded(others int64) int {
 		return 2
 	}
 	return 1
+}
+
+// returnShared makes one more shared slot available.
+func (p *slotPool) returnShared() {
+	<-p.taken
 }
 
 // isStalled reports whether every shared slot has been occupied by the same event for
@@ -177,7 +182,7 @@ func (s *partitionSlots) useShared() (release func()) {
 }
 
 func (s *partitionSlots) releaseShared() {
-	<-s.pool.taken
+	s.pool.returnShared()
 	s.inUse.Add(-1)
 }
 
@@ -194,6 +199,11 @@ func (s *partitionSlots) releaseOverflow() {
 
 // updateOverflow grants the partition an overflow slot if other partitions have stalled the pool.
 // Otherwise, it withdraws the overflow slot unless an event is using it.
+//
+// [assignment.maintain] calls it on every tick, which is how a partition first gets the slot. Any
+// goroutine that releases the slot calls it too, so calls can overlap. The send still can't block:
+// only the caller that flips hasOverflow to true sends, and hasOverflow isn't cleared until that
+// element has been received.
 func (s *partitionSlots) updateOverflow() {
 	isStarved := s.inUse.Load() == 0 && s.pool.isStalled()
 	if isStarved {
