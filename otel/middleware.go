@@ -46,8 +46,11 @@ func Middleware(next message.HandlerFunc) message.HandlerFunc {
 		ctx, span := startSpan(originalCtx, tracer, msg)
 		defer span.End()
 
-		var lastResult atomic.Pointer[idempotency.Result]
+		// Package outbox calls withTrace to add the trace to the messages it stores.
 		ctx = context.WithValue(ctx, traceKey{}, withTrace)
+
+		// Observe fills in lastResult while next runs, if it's registered as an observer.
+		var lastResult atomic.Pointer[idempotency.Result]
 		msg.SetContext(context.WithValue(ctx, lastResultKey{}, &lastResult))
 		defer restoreContext(originalCtx, msg)
 
