@@ -1,6 +1,9 @@
 package main
 
 // This file defines the alerts about the database and the messages, calls and claims stored in it.
+// Each alert's condition applies to the query declared above it, which the alert's panel plots.
+
+var unpublishedAgeQuery = ageOfOldest("idempotency_oldest_unpublished_timestamp_seconds", "subscriber")
 
 // unpublishedAlert allows extra time after a pause, because an instance that started during the
 // pause only publishes old messages once it has received its first event.
@@ -23,6 +26,8 @@ var unpublishedAlert = &alert{
 	},
 }
 
+var outboxAgeQuery = ageOfOldest("idempotency_oldest_outbox_timestamp_seconds", "outbox")
+
 var outboxStuckAlert = &alert{
 	name:       "IdempotencyOutboxStuck",
 	condition:  "> 300",
@@ -41,6 +46,8 @@ var outboxStuckAlert = &alert{
 	},
 }
 
+var outboxReadableQuery = promQL(`min by ($service, outbox) (idempotency_outbox_readable)`)
+
 var outboxUnreadableAlert = &alert{
 	name:       "IdempotencyOutboxUnreadable",
 	condition:  "< 1",
@@ -55,6 +62,8 @@ var outboxUnreadableAlert = &alert{
 	},
 }
 
+var uncertainCallsQuery = promQL(`max by ($service) (idempotency_uncertain_calls)`)
+
 var uncertainCallAlert = &alert{
 	name:       "IdempotencyUncertainCall",
 	condition:  "> 0",
@@ -68,6 +77,8 @@ var uncertainCallAlert = &alert{
 		"Follow [Settle uncertain calls](guides/operate.md#settle-uncertain-calls).",
 	},
 }
+
+var overdueClaimsQuery = `clamp_min(` + claimsOverdueBy + `, 0)`
 
 var notPurgedAlert = &alert{
 	name: "IdempotencyNotPurged",
@@ -91,6 +102,11 @@ var notPurgedAlert = &alert{
 	},
 }
 
+var duplicateAgeQuery = dividedByRetention(
+	"histogram_quantile(1, "+recentIncrease("idempotency_duplicate_age_seconds_bucket", "1h", "subscriber, le")+")",
+	"", // indent
+)
+
 var retentionTooShortAlert = &alert{
 	name:       "IdempotencyRetentionTooShort",
 	condition:  "> 0.5\nunless " + hadLongPause,
@@ -107,6 +123,8 @@ var retentionTooShortAlert = &alert{
 		"When you continue, leave out events that are older than the old retention, because their claims are gone.",
 	},
 }
+
+var databaseUpQuery = promQL(`min by ($service) (idempotency_store_up)`)
 
 var databaseDownAlert = &alert{
 	name:       "IdempotencyDatabaseDown",

@@ -30,11 +30,14 @@ var claimsOverdueBy = promQL(`time() - min by ($service, subscriber) (
 var isReportedByOneService = promQL(`count by (cluster, namespace, subscriber) ` +
 	`(count by ($service, subscriber) (idempotency_oldest_claim_timestamp_seconds)) == 1`)
 
-// isNotCatchingUp matches handlers whose oldest claim is no younger than it was 3 hours ago. That
-// leaves enough time for the first purge after downtime, and for a purge that deletes millions of
-// claims.
+// catchUpHours leaves enough time for the first purge after downtime, and for a purge that deletes
+// millions of claims.
+const catchUpHours = "3"
+
+// isNotCatchingUp matches handlers whose oldest claim is no younger than it was [catchUpHours] ago.
 var isNotCatchingUp = promQL(`min by ($service, subscriber) (idempotency_oldest_claim_timestamp_seconds)
-  - min by ($service, subscriber) (idempotency_oldest_claim_timestamp_seconds offset 3h) <= 3 * 3600`)
+  - min by ($service, subscriber) (idempotency_oldest_claim_timestamp_seconds offset ` + catchUpHours + `h) ` +
+	`<= ` + catchUpHours + ` * 3600`)
 
 // hadNoTraffic matches handlers that finished no events for hours. The library keeps their last
 // claims on purpose, because their broker may be down. The query looks at the period from 5 to 2
@@ -42,14 +45,17 @@ var isNotCatchingUp = promQL(`min by ($service, subscriber) (idempotency_oldest_
 var hadNoTraffic = promQL(`sum by ($service, subscriber) ` +
 	`(increase(idempotency_attempts_total{outcome=~"processed|duplicate"}[3h] offset 2h)) == 0`)
 
-// dividedByRetention is appended to a query for a duration to turn it into a fraction of the
-// service's retention.
-var dividedByRetention = promQL(`/ on ($service) group_left () max by ($service) (idempotency_retention_seconds)`)
+// dividedByRetention turns a query for a duration into a fraction of the service's retention. The
+// division goes on a new line with the given indent.
+func dividedByRetention(duration, indent string) string {
+	return duration + "\n" + indent +
+		promQL(`/ on ($service) group_left () max by ($service) (idempotency_retention_seconds)`)
+}
 
 // hadLongPause matches handlers that were recently paused for more than half the retention. Old
 // duplicates are harmless then: the broker redelivers the last events after a pause, and the
 // library keeps their claims for that reason.
-var hadLongPause = wasPaused("2h") + "\n  " + dividedByRetention + " > 0.5"
+var hadLongPause = dividedByRetention(wasPaused("2h"), "  ") + " > 0.5"
 
 // isQuiet matches handlers that were busy and have stopped finishing events. It relies only on
 // recorded series, which outlast both the handler's own series and a Prometheus restart.
@@ -61,16 +67,26 @@ unless max_over_time(` + finishedEvents + `[5m]) > 0
 unless on (job, subscriber) subscriber:idempotency_quiet:expected
 unless ` + wasPaused("10m")
 
-// hasParkedMany matches handlers that are parking more than a tenth of their events, which means
-// more than one parked event for every 9 processed.
+// hasParkedMany matches handlers from when they start parking many events until those events are
+// gone. Its halves need no parentheses, because "and" binds more tightly than "or".
 var hasParkedMany = `# Five events have failed within 15 minutes, ` +
 	`and more than a tenth of the events of the last 4 minutes are parked.
-` + newlyFailedEvents + ` >= 5
-and ` + newlyParkedEvents + ` > ignoring (outcome) ` + recentAttempts + `{outcome="processed"} / 9
+` + isParkingMany + `
 # The alert lasts until these events are gone.
-or ` + failedEvents + ` > ` + oldFailedEvents + `
-and ` + whileParkedManyFires
+or ` + stillHasManyParked
 
-// whileParkedManyFires follows an "and" to keep only the handlers for which IdempotencyParkedMany
-// is firing.
-var whileParkedManyFires = promQL(`on ($service, name) ALERTS{alertname="IdempotencyParkedMany", alertstate="firing"}`)
+// isParkingMany matches handlers that are parking more than a tenth of their events, which means
+// more than one parked event for every 9 processed.
+const isParkingMany = newlyFailedEvents + ` >= 5
+and ` + newlyParkedEvents + ` > ignoring (outcome) ` + recentAttempts + `{outcome="processed"} / 9`
+
+// stillHasManyParked matches handlers that have more failed events than before
+// IdempotencyParkedMany began firing.
+var stillHasManyParked = whileParkedManyFires(failedEvents+" > "+oldFailedEvents, "\n")
+
+// whileParkedManyFires limits a query to the handlers for which IdempotencyParkedMany is firing.
+// separator is the whitespace that follows the query.
+func whileParkedManyFires(query, separator string) string {
+	return query + separator +
+		promQL(`and on ($service, name) ALERTS{alertname="IdempotencyParkedMany", alertstate="firing"}`)
+}

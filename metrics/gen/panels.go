@@ -162,7 +162,7 @@ var panels = []panel{
 	{
 		title:       "Oldest unpublished message",
 		unit:        "s",
-		query:       ageOfOldest("idempotency_oldest_unpublished_timestamp_seconds", "subscriber"),
+		query:       unpublishedAgeQuery,
 		description: "How long messages that a handler returned have been stored. A few seconds are normal.",
 		alert:       unpublishedAlert,
 	},
@@ -175,21 +175,21 @@ var panels = []panel{
 	{
 		title:       "Oldest message in the outbox",
 		unit:        "s",
-		query:       ageOfOldest("idempotency_oldest_outbox_timestamp_seconds", "outbox"),
+		query:       outboxAgeQuery,
 		description: "How long the oldest message has waited. A few seconds are normal.",
 		alert:       outboxStuckAlert,
 	},
 	{
 		title:       "Outbox is readable",
 		unit:        "short",
-		query:       promQL(`min by ($service, outbox) (idempotency_outbox_readable)`),
+		query:       outboxReadableQuery,
 		description: "0 if the database role may insert into an outbox, but not read it.",
 		alert:       outboxUnreadableAlert,
 	},
 	{
 		title:       "Uncertain calls",
 		unit:        "short",
-		query:       promQL(`max by ($service) (idempotency_uncertain_calls)`),
+		query:       uncertainCallsQuery,
 		description: "Calls to other services that got no answer, and so may have been executed.",
 		alert:       uncertainCallAlert,
 	},
@@ -202,16 +202,14 @@ var panels = []panel{
 	{
 		title:       "Overdue claims",
 		unit:        "s",
-		query:       `clamp_min(` + claimsOverdueBy + `, 0)`,
+		query:       overdueClaimsQuery,
 		description: "How much older the oldest claim is than the retention.",
 		alert:       notPurgedAlert,
 	},
 	{
 		title: "Oldest duplicate, compared with the retention",
 		unit:  "percentunit",
-		query: "histogram_quantile(1, " +
-			recentIncrease("idempotency_duplicate_age_seconds_bucket", "1h", "subscriber, le") + ")\n" +
-			dividedByRetention,
+		query: duplicateAgeQuery,
 		description: "The age of the oldest duplicate of the last hour. " +
 			"The graph has steps, and 100 % means more than half of the retention.",
 		alert: retentionTooShortAlert,
@@ -235,7 +233,7 @@ var panels = []panel{
 	{
 		title:       "Database answers",
 		unit:        "short",
-		query:       promQL(`min by ($service) (idempotency_store_up)`),
+		query:       databaseUpQuery,
 		description: "1 if the metrics can read the database.",
 		alert:       databaseDownAlert,
 	},

@@ -50,6 +50,10 @@ const (
 	pausedFor = "subscriber:idempotency_paused:seconds"
 )
 
+// recentMinutes is the window that newlyParkedEvents and recentAttempts must share. It also appears
+// in their names.
+const recentMinutes = 4
+
 // recordingRules are evaluated in order, so a rule must come after the ones it uses. A rule that
 // refers to itself gets its previous value.
 var recordingRules = []recordingRule{
@@ -70,7 +74,7 @@ and on ($service, subscriber) (
 	// because time has passed.
 	{
 		name:  oldFailedEvents,
-		query: oldFailedEvents + " and " + whileParkedManyFires + "\nor " + fewestParked(failedEvents, 15*time.Minute),
+		query: whileParkedManyFires(oldFailedEvents, " ") + "\nor " + fewestParked(failedEvents, 15*time.Minute),
 	},
 
 	// Subtract the earlier value, but count a new or reset counter in full. After a deployment,
@@ -80,7 +84,7 @@ and on ($service, subscriber) (
 		name: recentAttempts,
 		query: counterQuery(`idempotency_attempts_total{outcome=~"processed|parked"}`,
 			`sum by ($service, name, outcome) (`+withNameLabel(`
-  $counter - $counter offset 4m
+  $counter - $counter offset `+strconv.Itoa(recentMinutes)+`m
     unless resets($counter[5m]) > 0
   or $counter`)+`)`),
 	},
@@ -95,7 +99,7 @@ and on ($service, subscriber) (
 
 	{
 		name:  newlyParkedEvents,
-		query: blockedEvents + "\n- " + fewestParked(blockedEvents, 4*time.Minute),
+		query: blockedEvents + "\n- " + fewestParked(blockedEvents, recentMinutes*time.Minute),
 	},
 
 	// A counter that's new or has been reset counts in full, because increase() would miss the
