@@ -2,6 +2,7 @@ package operator
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -64,7 +65,8 @@ type action struct {
 	// IsDestructive is true if the action drops messages for good.
 	IsDestructive bool
 
-	// successText is shown after the change. For a bulk action, the number of events is appended.
+	// successText is shown after the change. For a bulk action, it's a format string whose %s is
+	// a count such as "3 events".
 	successText string
 
 	// auditPhrase follows the user's name when an audit record is displayed.
@@ -149,7 +151,7 @@ func (a action) isBulk() bool {
 // successNotice says what the action did. Only bulk actions mention the number of events.
 func (a action) successNotice(events int64) string {
 	if a.isBulk() {
-		return a.successText + " " + display.Plural(events, "event") + "."
+		return fmt.Sprintf(a.successText, display.Plural(events, "event"))
 	}
 	return a.successText
 }

@@ -32,7 +32,7 @@ var discardGroupAction = action{
 	Button:        "Discard them",
 	IsDestructive: true,
 
-	successText: "Discarded:",
+	successText: "Discarded: %s.",
 	auditPhrase: "discarded the event with its group",
 	argsHelp:    parkedGroupArgs,
 
@@ -49,7 +49,7 @@ var discardKeyAction = action{
 	Button:        "Discard them",
 	IsDestructive: true,
 
-	successText: "Discarded:",
+	successText: "Discarded: %s.",
 	auditPhrase: "discarded the event with the others of its ordering key",
 	argsHelp:    parkedEventArgs,
 
@@ -76,8 +76,8 @@ func prepareDiscardKey(ctx context.Context, store Store, c *change) error {
 	}
 
 	return withParking(store, func(table *parking.Table) error {
-		// The queue is stored even after an error, because withParking may ignore that error and
-		// let the change go ahead.
+		// withParking ignores the error if the role loses access to the table. The change then goes
+		// ahead with the events read so far, so the queue is stored even after an error.
 		queue, err := readKeyQueue(ctx, table, c.Parked)
 		c.keyQueue = queue
 		c.Question = "Discard this event and the " + display.Count(queue.countBehind()) + " behind it?"

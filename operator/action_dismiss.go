@@ -28,7 +28,7 @@ var dismissGroupAction = action{
 	Consequence: "Only their errors are deleted. Events that fail from now on stay on the list.",
 	Button:      "Take them off the list",
 
-	successText: "Taken off the list:",
+	successText: "Taken off the list: %s.",
 	auditPhrase: "took the event off the list with its group",
 	argsHelp:    "a subscriber ID and a group of failed events",
 

@@ -9,22 +9,22 @@ import (
 // prepareParkedEvent loads the parked event whose number is in the request, provided that it
 // belongs to the requested handler. Every action on a single parked event starts with it.
 func prepareParkedEvent(ctx context.Context, store Store, c *change) error {
-	err := withParking(store, func(table *parking.Table) error {
+	event, err := queryParking(store, func(table *parking.Table) (*parkedEvent, error) {
 		event, err := findParked(ctx, table, parseNumber(c.ID))
 		if event == nil || !event.belongsTo(c.Owner) {
 			// Unless the query failed, err is nil, and the missing event is reported below.
-			return err
+			return nil, err
 		}
-
-		c.Parked = event
-		return event.loadNeighbors(ctx, table)
+		return event, event.loadNeighbors(ctx, table)
 	})
 	if err != nil {
 		return err
 	}
-	if c.Parked == nil {
+	if event == nil {
 		return errNothingToChange
 	}
+
+	c.Parked = event
 	return nil
 }
 

@@ -136,20 +136,21 @@ func applyResume(ctx context.Context, store Store, c *change) (bool, error) {
 
 	// The pause has ended even if the cleanup failed, so the change is recorded either way. The
 	// audited wrapper would skip the record after an error. A resume needs no ID, so c.ID is
-	// normally empty.
+	// empty unless a web request includes one anyway.
 	saveAuditRecord(ctx, store, c.ID, audit.Subject{SubscriberID: c.Owner, EventID: c.ID})
 	return true, cleanupErr
 }
 
 // deleteRunningMarkers removes the "still running" markers of instances that died during a pause.
 func deleteRunningMarkers(ctx context.Context, store Store, subscriberID string) error {
-	beginningOfTime := time.Unix(0, 0)
-
-	// Gather is used only to reach every shard, so there are no results to collect.
-	deleteMarkers := func(ctx context.Context, db stores.Database) ([]struct{}, error) {
-		_, err := db.Queries.ForgetSince(ctx, pause.RunningPrefix+subscriberID, beginningOfTime)
-		return nil, err
+	source, ok := stores.Find[stores.Source](store)
+	if !ok {
+		return nil
 	}
-	_, err := stores.Gather(ctx, store, allShards, deleteMarkers)
-	return err
+
+	beginningOfTime := time.Unix(0, 0)
+	return source.VisitTables(ctx, allShards, func(ctx context.Context, db stores.Database) error {
+		_, err := db.Queries.ForgetSince(ctx, pause.RunningPrefix+subscriberID, beginningOfTime)
+		return err
+	})
 }

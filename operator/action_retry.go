@@ -27,7 +27,7 @@ var retryGroupAction = action{
 	Consequence: "A running instance passes them to the handler. If they succeed, the events behind them follow.",
 	Button:      "Retry them",
 
-	successText: "A retry was requested for",
+	successText: "A retry was requested for %s.",
 	auditPhrase: "retried the event with its group",
 	argsHelp:    parkedGroupArgs,
 
@@ -43,7 +43,7 @@ var retryAllAction = action{
 		"because you must repair it first.",
 	Button: "Retry all",
 
-	successText: "A retry was requested for",
+	successText: "A retry was requested for %s.",
 	auditPhrase: "retried the event with all others",
 	argsHelp:    "a subscriber ID that has parked events; if status lists none for yours, no retry is needed",
 
@@ -139,7 +139,7 @@ func (c *change) startedSingleRetry() bool {
 // startedBulkRetry reports whether an executed change scheduled a retry of a group, or of all a
 // handler's events.
 func (c *change) startedBulkRetry() bool {
-	return c.execution.retryStartMicros != 0
+	return c.ActionName == retryGroupName || c.ActionName == retryAllName
 }
 
 // areRetriesPaused reports whether the handler that parks its events under parkingName is paused.

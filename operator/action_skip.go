@@ -88,6 +88,7 @@ func checkSkippable(ctx context.Context, store Store, key idempotency.Key) error
 		return fmt.Errorf("%w: an ID is not valid, because %w; copy both IDs from the log", errRefused, err)
 	}
 
+	// A claim is reason enough to refuse, so the error matters only if none was found.
 	record, err := store.Lookup(ctx, key)
 	if record != nil {
 		return fmt.Errorf("%w: %s, so redeliveries are skipped already", errRefused, claimReason(record, "the handler"))
@@ -167,6 +168,9 @@ func applySkip(ctx context.Context, store Store, c *change) (bool, error) {
 // claimAsSkipped claims the event the same way a consumer does, so either the skip or the handler
 // wins, never both. The message isn't available, so the claim has no fingerprint, and every message
 // with this event ID counts as a duplicate.
+//
+// It returns true once it has tried to commit, even if that fails, so [applySkip] never retries a
+// commit that may have taken effect.
 func claimAsSkipped(ctx context.Context, store Store, c *change) (bool, error) {
 	claimer, ok := stores.Find[idempotency.Store](store)
 	if !ok {

@@ -20,6 +20,9 @@ const changedRequestAdvice = "If the request changed by mistake, make the handle
 // like that of a call.
 func explainCall(ctx context.Context, store Store, errorText string) (id, advice string) {
 	id = fault.ParseCallID(errorText)
+	if id == "" {
+		return "", ""
+	}
 
 	calls, err := findCalls(ctx, store, id)
 	if err != nil {

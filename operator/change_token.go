@@ -34,6 +34,11 @@ func isSameGroup(a, b string) bool {
 	return partsA[0] == partsB[0] && partsA[last] == partsB[last]
 }
 
+// formatToken builds a token in the format described at [change.checkToken].
+func formatToken(name, cutoff, group string) string {
+	return name + "." + cutoff + "." + group
+}
+
 // tokenCutoff returns the middle part of a token.
 func tokenCutoff(token string) string {
 	_, afterName, _ := strings.Cut(token, ".")

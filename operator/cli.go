@@ -79,35 +79,15 @@ func (c *cli) printsJSON(command string) bool {
 	if _, isAction := actions[command]; isAction {
 		return false
 	}
-	return c.flags.json || command == "export"
+	return c.flags.json || readCommands[command].alwaysPrintsJSON
 }
 
 // dispatch runs the read-only commands, and passes everything else to [cli.dispatchChange].
 func (c *cli) dispatch(ctx context.Context, command string, args []string) error {
-	// The first argument is what to inspect. The second selects a group or message within it.
-	subject := argAt(args, 0)
-	item := argAt(args, 1)
-
-	switch {
-	case command == "status" && len(args) == 0:
-		return c.runStatus(ctx)
-	case command == "version" && len(args) == 0:
-		return c.runVersion()
-	case command == "event" && len(args) == 1:
-		return c.runEvent(ctx, subject)
-	case command == "parked" && len(args) == 1:
-		return c.runParked(ctx, subject)
-	case command == "changes" && len(args) == 1:
-		return c.runChanges(ctx, subject)
-	case command == "export" && len(args) == 1:
-		return c.runExport(ctx, subject, anyGroup)
-	case command == "group" && len(args) == 2:
-		return c.runGroup(ctx, subject, item)
-	case command == "outbox" && (len(args) == 1 || len(args) == 2):
-		return c.runOutbox(ctx, subject, item)
-	default:
-		return c.dispatchChange(ctx, command, args)
+	if read, ok := readCommands[command]; ok && read.accepts(args) {
+		return read.run(ctx, c, argAt(args, 0), argAt(args, 1))
 	}
+	return c.dispatchChange(ctx, command, args)
 }
 
 // dispatchChange runs the commands that change something. A misused flag is reported in preference
@@ -116,7 +96,8 @@ func (c *cli) dispatchChange(ctx context.Context, command string, args []string)
 	act, isAction := actions[command]
 	req := changeRequest{ActionName: command, Owner: argAt(args, 0), ID: argAt(args, 1)}
 
-	// For an unknown command, act is the zero action, which accepts no token.
+	// For an unknown command or a misused read-only one, act is the zero action, which accepts no
+	// token.
 	if err := c.flags.checkToken(act); err != nil {
 		return err
 	}

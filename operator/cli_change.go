@@ -39,9 +39,9 @@ func (c *cli) confirmAndExecute(ctx context.Context, typed changeRequest, prepar
 		fmt.Fprintln(c.out, strings.TrimSpace(prepared.Caution))
 	}
 
-	// A malformed answer is about to be refused, so there's no point in asking.
+	// checkConfirmation always refuses a malformed answer, so there's no point in asking.
 	if c.flags.yes || prepared.HasMalformedAnswer() {
-		return c.executeAndReport(ctx, prepared, c.unpromptedVersion(prepared))
+		return c.executeAndReport(ctx, prepared, confirmation{seenVersion: c.unpromptedVersion(prepared)})
 	}
 
 	c.printQuestion(typed, prepared)
@@ -56,7 +56,9 @@ func (c *cli) confirmAndExecute(ctx context.Context, typed changeRequest, prepar
 	if err != nil {
 		return err
 	}
-	return c.executeAndReport(ctx, current, prepared.Version())
+
+	// The question included any caution about an unusual answer, so the user has accepted that too.
+	return c.executeAndReport(ctx, current, confirmation{seenVersion: prepared.Version(), acceptsUnusualAnswer: true})
 }
 
 // unpromptedVersion returns the version to confirm when the user isn't shown the target. Without
@@ -108,8 +110,8 @@ func (c *cli) reload(ctx context.Context, prepared *change) (*change, error) {
 	return prepareChange(ctx, c.store, prepared.changeRequest)
 }
 
-func (c *cli) executeAndReport(ctx context.Context, prepared *change, seenVersion string) error {
-	err := c.execute(ctx, prepared, seenVersion)
+func (c *cli) executeAndReport(ctx context.Context, prepared *change, confirmed confirmation) error {
+	err := c.execute(ctx, prepared, confirmed)
 
 	// A bulk change can fail partway through, and what it did until then still has to be reported.
 	if err == nil || prepared.execution.events > 0 {
@@ -118,20 +120,15 @@ func (c *cli) executeAndReport(ctx context.Context, prepared *change, seenVersio
 	return err
 }
 
-func (c *cli) execute(ctx context.Context, prepared *change, seenVersion string) error {
+func (c *cli) execute(ctx context.Context, prepared *change, confirmed confirmation) error {
 	if prepared.IsSkip {
 		cancelHint := c.scheduleRestartHint()
 		defer cancelHint()
 	}
 
-	err := prepared.execute(ctx, c.store, confirmation{
-		user:        osUserName(),
-		seenVersion: seenVersion,
-		skipTimeout: cliSkipTimeout,
-
-		// A user who was prompted has also seen the caution about their answer.
-		acceptsUnusualAnswer: seenVersion != "",
-	})
+	confirmed.user = osUserName()
+	confirmed.skipTimeout = cliSkipTimeout
+	err := prepared.execute(ctx, c.store, confirmed)
 
 	// This error quotes the stored answer, which has to stay hidden.
 	if c.flags.noPayloads && errors.Is(err, errAlreadyAnswered) {

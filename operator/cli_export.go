@@ -31,7 +31,7 @@ const (
 func (c *cli) runExport(ctx context.Context, nameOrID, groupID string) error {
 	e := &exporter{
 		store:      c.store,
-		out:        c.out,
+		array:      jsonArrayWriter{out: c.out},
 		nameOrID:   nameOrID,
 		groupID:    groupID,
 		noPayloads: c.flags.noPayloads,
@@ -45,32 +45,28 @@ func (c *cli) runExport(ctx context.Context, nameOrID, groupID string) error {
 		return fmt.Errorf("the list is incomplete; run the command again: %w", err)
 	}
 
-	if !e.isEmpty() {
-		_, err := fmt.Fprintln(c.out, "\n]")
+	if err := e.array.close(); err != nil {
 		return err
 	}
-
-	if _, err := fmt.Fprintln(c.out, "[]"); err != nil {
-		return err
+	if e.array.count > 0 {
+		return nil
 	}
 	return withTimeout(ctx, exportTimeout, func(ctx context.Context) error {
 		return checkSubscriberExists(ctx, c.store, nameOrID)
 	})
 }
 
-// exporter streams the elements of an export, keeping only one message in memory at a time. It
-// opens the JSON array with the first element, and leaves closing it to [cli.runExport].
+// exporter streams the elements of an export, keeping only one message in memory at a time.
 type exporter struct {
 	store      Store
-	out        io.Writer
+	array      jsonArrayWriter
 	nameOrID   string
 	groupID    string
 	noPayloads bool
 
-	// wroteFailed and wroteParked say which kinds of events have been written so far. A failed
-	// write counts too.
-	wroteFailed bool
-	wroteParked bool
+	// These say which kinds of events the export contains so far.
+	hasFailedEvents bool
+	hasParkedEvents bool
 }
 
 func (e *exporter) writeEvents(ctx context.Context) error {
@@ -84,10 +80,10 @@ func (e *exporter) writeEvents(ctx context.Context) error {
 // has a group, so it writes none for [anyGroup].
 func (e *exporter) writeFailures(ctx context.Context) error {
 	group, firstErr := findFailureGroup(ctx, e.store, e.nameOrID, e.groupID, noRowLimit)
+	e.hasFailedEvents = len(group) > 0
 
 	for _, event := range group {
-		err := e.writeEntry(entryJSON{Kind: "failed", Failed: &event})
-		e.wroteFailed = true
+		err := e.array.write(entryJSON{Kind: "failed", Failed: &event})
 		if firstErr == nil {
 			firstErr = err
 		}
@@ -148,40 +144,55 @@ func (e *exporter) writeParkedEvent(ctx context.Context, table *parking.Table, e
 		}
 	}
 
-	err := e.writeEntry(entryJSON{Kind: "parked", Parked: &event})
-	e.wroteParked = true
-	return err
-}
-
-func (e *exporter) writeEntry(entry entryJSON) error {
-	text, err := json.MarshalIndent(entry, "  ", "  ")
-	if err != nil {
-		return err
-	}
-
-	separator := ","
-	if e.isEmpty() {
-		separator = "["
-	}
-	_, err = fmt.Fprintf(e.out, "%s\n  %s", separator, display.EscapeJSON(text))
-	return err
-}
-
-func (e *exporter) isEmpty() bool {
-	return !e.wroteFailed && !e.wroteParked
+	e.hasParkedEvents = true
+	return e.array.write(entryJSON{Kind: "parked", Parked: &event})
 }
 
 // isCompleteDespite reports whether err only shows that the service doesn't use parking, in
 // which case the export is complete.
 func (e *exporter) isCompleteDespite(err error) bool {
-	if e.wroteParked {
+	if e.hasParkedEvents {
 		return false
 	}
 
 	// MySQL also denies access to tables that don't exist, so a service without parking gets this
 	// error too. Such a service is recognized by its groups consisting of failed events.
-	if errors.Is(err, parked.ErrMissingOrNoAccess) && e.wroteFailed {
+	if errors.Is(err, parked.ErrMissingOrNoAccess) && e.hasFailedEvents {
 		return true
 	}
 	return errors.Is(err, errors.ErrUnsupported) && !isParkingForbidden(err)
+}
+
+// jsonArrayWriter streams a JSON array. It prints nothing until the first write or close.
+type jsonArrayWriter struct {
+	out io.Writer
+
+	// count is the number of calls to write, whether or not they succeeded.
+	count int
+}
+
+func (w *jsonArrayWriter) write(entry entryJSON) error {
+	separator := ","
+	if w.count == 0 {
+		separator = "["
+	}
+	w.count++
+
+	text, err := json.MarshalIndent(entry, "  ", "  ")
+	if err != nil {
+		return err
+	}
+
+	_, err = fmt.Fprintf(w.out, "%s\n  %s", separator, display.EscapeJSON(text))
+	return err
+}
+
+func (w *jsonArrayWriter) close() error {
+	ending := "\n]"
+	if w.count == 0 {
+		ending = "[]"
+	}
+
+	_, err := fmt.Fprintln(w.out, ending)
+	return err
 }

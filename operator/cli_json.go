@@ -6,39 +6,39 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-// statusJSON is the output of status --json. Scripts depend on its field names, and on those of the
-// types that it contains. HasClosedOutbox means that the database role may not read an outbox.
+// statusJSON is the output of status --json. Scripts depend on its JSON names, and on those of the
+// types that it contains.
 type statusJSON struct {
-	UncertainCalls  []call
-	Failed          []failure
-	Unpublished     []idempotency.UnpublishedEvent
-	Subscribers     []subscriber
-	Pauses          []pausedHandler `json:",omitempty"`
-	Dropped         []failure       `json:",omitempty"`
-	Parking         []parking.Stats `json:",omitempty"`
-	ParkedGroups    []parkedGroup   `json:",omitempty"`
-	Outboxes        []outbox        `json:",omitempty"`
-	HasClosedOutbox bool            `json:",omitempty"`
-	Missing         []string
-	Database        string `json:",omitempty"`
-	FlowError       string `json:",omitempty"`
+	UncertainCalls     []call                         `json:"UncertainCalls"`
+	Failed             []failure                      `json:"Failed"`
+	Unpublished        []idempotency.UnpublishedEvent `json:"Unpublished"`
+	Subscribers        []subscriber                   `json:"Subscribers"`
+	Pauses             []pausedHandler                `json:"Pauses,omitempty"`
+	Dropped            []failure                      `json:"Dropped,omitempty"`
+	Parking            []parking.Stats                `json:"Parking,omitempty"`
+	ParkedGroups       []parkedGroup                  `json:"ParkedGroups,omitempty"`
+	Outboxes           []outbox                       `json:"Outboxes,omitempty"`
+	HasForbiddenOutbox bool                           `json:"HasClosedOutbox,omitempty"`
+	Missing            []string                       `json:"Missing"`
+	Database           string                         `json:"Database,omitempty"`
+	FlowError          string                         `json:"FlowError,omitempty"`
 }
 
 func newStatusJSON(s *status, database string) statusJSON {
 	return statusJSON{
-		UncertainCalls:  emptyIfNil(s.uncertainCalls),
-		Failed:          emptyIfNil(s.failed),
-		Unpublished:     emptyIfNil(s.unpublished),
-		Subscribers:     emptyIfNil(s.Subscribers),
-		Pauses:          s.Pauses,
-		Dropped:         s.Dropped,
-		Parking:         s.parkingStats,
-		ParkedGroups:    s.parkedGroups,
-		Outboxes:        s.Outboxes,
-		HasClosedOutbox: s.hasForbiddenOutbox,
-		Missing:         s.Missing,
-		Database:        database,
-		FlowError:       s.FlowError,
+		UncertainCalls:     emptyIfNil(s.uncertainCalls),
+		Failed:             emptyIfNil(s.failed),
+		Unpublished:        emptyIfNil(s.unpublished),
+		Subscribers:        emptyIfNil(s.Subscribers),
+		Pauses:             s.Pauses,
+		Dropped:            s.Dropped,
+		Parking:            s.parkingStats,
+		ParkedGroups:       s.parkedGroups,
+		Outboxes:           s.Outboxes,
+		HasForbiddenOutbox: s.hasForbiddenOutbox,
+		Missing:            s.Missing,
+		Database:           database,
+		FlowError:          s.FlowError,
 	}
 }
 
@@ -48,14 +48,14 @@ func newStatusJSON(s *status, database string) statusJSON {
 // Only a processed event has its fields at the top level, because scripts take a SubscriberID there
 // as proof that the event was processed.
 type entryJSON struct {
-	Kind string
+	Kind string `json:"Kind"`
 	*idempotency.Record
-	Discarded *idempotency.Record `json:",omitempty"`
-	Failed    *failure            `json:",omitempty"`
-	Parked    *parkedEvent        `json:",omitempty"`
-	Call      *call               `json:",omitempty"`
-	Outbox    *outboxMessage      `json:",omitempty"`
-	Changes   []audit.Change      `json:",omitempty"`
+	Discarded *idempotency.Record `json:"Discarded,omitempty"`
+	Failed    *failure            `json:"Failed,omitempty"`
+	Parked    *parkedEvent        `json:"Parked,omitempty"`
+	Call      *call               `json:"Call,omitempty"`
+	Outbox    *outboxMessage      `json:"Outbox,omitempty"`
+	Changes   []audit.Change      `json:"Changes,omitempty"`
 }
 
 func newEntriesJSON(result *lookupResult) []entryJSON {

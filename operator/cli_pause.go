@@ -106,6 +106,7 @@ func isWriteLockBusy(ctx context.Context, store Store) bool {
 		ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 		defer cancel()
 
+		// Even an empty write transaction has to wait for the lock.
 		err := db.Tables.Write(ctx, func(tables.Conn) error { return nil })
 		isBusy := err != nil || time.Since(startedAt) >= contendedLockWait
 		return []bool{isBusy}, nil

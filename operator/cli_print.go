@@ -34,6 +34,11 @@ func (p printer) printField(label, value string) {
 	p.printEscapedField(label, display.Lines(display.MaxPayload, value))
 }
 
+// printLineField is [printer.printField] for a value that has to stay on one line.
+func (p printer) printLineField(label, value string) {
+	p.printField(label, display.Line(value))
+}
+
 // printEscapedField is [printer.printField] for a value that is already escaped.
 func (p printer) printEscapedField(label, value string) {
 	if value == "" {

@@ -99,8 +99,8 @@ func (p printer) printParkedEvent(event *parkedEvent) {
 	p.printField("event", eventName(event.EventID))
 	p.printField("parked", fmt.Sprintf("%s, for %s as number %d",
 		display.ExactTime(event.ParkedAt), display.Line(event.Name), event.ID))
-	p.printField("topic", display.Line(event.Topic))
-	p.printField("ordering key", display.Line(event.Key))
+	p.printLineField("topic", event.Topic)
+	p.printLineField("ordering key", event.Key)
 	p.printField("attempts", fmt.Sprint(event.Attempts))
 	p.printField("error", event.Error)
 
@@ -120,8 +120,8 @@ func (p printer) printParkedEvent(event *parkedEvent) {
 }
 
 func (p printer) printContent(content parking.Content) {
-	p.printField("position", display.Line(content.Position))
-	p.printField("uuid", display.Line(content.UUID))
+	p.printLineField("position", content.Position)
+	p.printLineField("uuid", content.UUID)
 	p.printField("metadata", string(display.Headers(content.Metadata)))
 	p.printEscapedField("payload", display.Payload(display.MaxPayload, content.Payload))
 	p.printEscapedField("corrected to", display.Payload(display.MaxPayload, content.Correction))
@@ -182,7 +182,7 @@ func (p printer) printCall(c call) {
 func (p printer) printOutboxMessage(msg *outboxMessage) {
 	p.printField("stored", fmt.Sprintf("%s as number %d, with %s",
 		display.ExactTime(msg.StoredAt), msg.Number, display.Plural(msg.Bytes, "byte")))
-	p.printField("event", display.Line(msg.EventID))
-	p.printField("topic", display.Line(msg.Topic))
+	p.printLineField("event", msg.EventID)
+	p.printLineField("topic", msg.Topic)
 	p.printContent(parking.Content{UUID: msg.UUID, Metadata: msg.Metadata, Payload: msg.Payload, IsCut: msg.IsCut})
 }

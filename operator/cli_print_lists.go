@@ -22,9 +22,9 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 
 	err := p.printTables(
 		parkedGroupsTable(l.ShownParkedGroups()),
-		parkedEventsTable(l.ShownParked()),
+		parkedEventsTable(l.ShownParkedEvents()),
 		uncertainCallsTable(l.ShownCalls()),
-		failuresTable(l.ShownFailed()),
+		failuresTable(l.ShownFailureGroups()),
 		unpublishedTable(l.ShownUnpublished()),
 		outboxesTable(l.Outboxes),
 	)

@@ -2,6 +2,7 @@ package operator
 
 import (
 	"context"
+	"encoding/hex"
 	"fmt"
 	"slices"
 
@@ -76,11 +77,12 @@ func (g failureGroup) Errors() parked.Errors {
 }
 
 // token identifies the group's current members by their count and the time of the newest failure.
-// See [change.checkToken] for the format. The subscriber ID is hex-encoded, since it may contain
-// dots.
+// The subscriber ID is hex-encoded, since it may contain dots.
 func (g failureGroup) token() string {
 	newest := g[0]
-	return fmt.Sprintf("%x.%d-%d.%s", newest.SubscriberID, newest.FailedAt.UnixNano(), len(g), newest.Group)
+	name := hex.EncodeToString([]byte(newest.SubscriberID))
+	cutoff := fmt.Sprintf("%d-%d", newest.FailedAt.UnixNano(), len(g))
+	return formatToken(name, cutoff, newest.Group)
 }
 
 // coveredBy returns the events that were already in the group when token was issued. A malformed

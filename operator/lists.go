@@ -51,8 +51,8 @@ func (l *lists) ShownCalls() []call {
 	return onPage(l.uncertainCalls, l.page)
 }
 
-// ShownFailed returns the groups of failed events on the current page.
-func (l *lists) ShownFailed() []failureGroup {
+// ShownFailureGroups returns the groups of failed events on the current page.
+func (l *lists) ShownFailureGroups() []failureGroup {
 	return onPage(l.failureGroups, l.page)
 }
 
@@ -66,8 +66,8 @@ func (l *lists) ShownParkedGroups() []parkedGroup {
 	return onPage(l.parkedGroups, l.page)
 }
 
-// ShownParked returns the parked events on the current page.
-func (l *lists) ShownParked() []parkedEvent {
+// ShownParkedEvents returns the parked events on the current page.
+func (l *lists) ShownParkedEvents() []parkedEvent {
 	return onPage(l.parkedEvents, l.page)
 }
 
@@ -105,7 +105,7 @@ func (l *lists) maxLength() int {
 // be parked events that no page shows. It looks for a page that ends exactly at the limit, so
 // maxParked must be a multiple of [perPage].
 func (l *lists) ReachesParkedLimit() bool {
-	showsParked := len(l.ShownParked()) > 0 || len(l.ShownParkedGroups()) > 0
+	showsParked := len(l.ShownParkedEvents()) > 0 || len(l.ShownParkedGroups()) > 0
 	return showsParked && l.page*perPage == maxParked
 }
 

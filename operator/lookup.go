@@ -101,19 +101,20 @@ func (f finder) lookupGroup(ctx context.Context, nameOrID, groupID string) *look
 	failed := readSection(ctx, f.sectionReader, "failed events", func(ctx context.Context) (failureGroup, error) {
 		return findFailureGroup(ctx, f.store, nameOrID, groupID, maxItems)
 	})
-	group := readParkingSection(ctx, f.sectionReader, "the group",
+	parked := readParkingSection(ctx, f.sectionReader, "the group",
 		func(ctx context.Context, table *parking.Table) (*parkedGroup, error) {
 			return findParkedGroup(ctx, f.store, table, nameOrID, groupID)
 		})
 
 	var members []parkedEvent
-	if group != nil {
-		members = f.readParkedList(ctx, parking.Query{Name: group.Name, Group: groupID})
+	if parked != nil {
+		members = f.readParkedList(ctx, parking.Query{Name: parked.Name, Group: groupID})
 	}
 
+	// ParkedGroup and FailedGroup are shown as summaries, while Lists has a row for each member.
 	return &lookupResult{
 		Text:         nameOrID,
-		ParkedGroup:  group,
+		ParkedGroup:  parked,
 		FailedGroup:  failed,
 		Lists:        lists{page: f.page, failureGroups: ungrouped(failed), parkedEvents: members, Missing: f.missing},
 		notFoundText: "This subscriber has no such group, or no event is left in it.",

@@ -2,7 +2,7 @@ package operator
 
 import (
 	"context"
-	"fmt"
+	"strconv"
 
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -10,10 +10,10 @@ import (
 // keyQueue is a parked event and all the events with the same ordering key that are waiting behind
 // it.
 type keyQueue struct {
-	// numbers is in ascending order, starting with the event itself.
-	numbers []int64
+	// ids is in ascending order, starting with the event itself.
+	ids []int64
 
-	// token has the format described at [change.checkToken]. Its cutoff is the last number, since
+	// token has the format described at [change.checkToken]. Its cutoff is the last ID, since
 	// any event that is parked later gets a higher one.
 	token string
 }
@@ -21,30 +21,30 @@ type keyQueue struct {
 // readKeyQueue pages through the events behind first. After an error, it returns those that it has
 // read so far.
 func readKeyQueue(ctx context.Context, table *parking.Table, first *parkedEvent) (*keyQueue, error) {
-	numbers := []int64{first.ID}
+	ids := []int64{first.ID}
 	for {
-		last := numbers[len(numbers)-1]
+		last := ids[len(ids)-1]
 
 		// If a query fails after returning some rows, the next one resumes behind them, so only the
 		// error of an empty page is returned.
 		behind, err := table.List(ctx, parking.Query{SameKeyAs: first.ID, After: last, Limit: maxParked})
 		if len(behind) == 0 {
-			token := fmt.Sprintf("key.%d.%s", last, first.digest())
-			return &keyQueue{numbers: numbers, token: token}, err
+			token := formatToken("key", strconv.FormatInt(last, 10), first.digest())
+			return &keyQueue{ids: ids, token: token}, err
 		}
 
 		for _, event := range behind {
-			numbers = append(numbers, event.ID)
+			ids = append(ids, event.ID)
 		}
 	}
 }
 
 func (q *keyQueue) countBehind() int64 {
-	return int64(len(q.numbers) - 1)
+	return int64(len(q.ids) - 1)
 }
 
-// coveredBy returns the numbers of the events that were already parked when token was issued.
+// coveredBy returns the IDs of the events that were already parked when token was issued.
 func (q *keyQueue) coveredBy(token string) []int64 {
 	cutoff := parseNumber(tokenCutoff(token))
-	return filter(q.numbers, func(number int64) bool { return number <= cutoff })
+	return filter(q.ids, func(id int64) bool { return id <= cutoff })
 }

@@ -125,6 +125,7 @@ func findParkingStats(ctx context.Context, table *parking.Table, nameOrID string
 
 // listParkingNames returns the handlers that have ever run with parking enabled.
 func listParkingNames(ctx context.Context, store Store) ([]parked.Name, error) {
+	// queryParking establishes that the store supports parking, which internalTable requires.
 	return queryParking(store, func(*parking.Table) ([]parked.Name, error) {
 		return internalTable(store).Names(ctx)
 	})

@@ -117,8 +117,7 @@ func readRetryNotice(ctx context.Context, store Store, query url.Values) notice 
 	return progress
 }
 
-// readSingleRetry reports the progress of one event's retry. If only the event's claim can't be
-// read, it returns a usable notice along with the error.
+// readSingleRetry reports the progress of one event's retry.
 func readSingleRetry(ctx context.Context, store Store, table *parking.Table, query url.Values) (notice, error) {
 	event, err := findParked(ctx, table, parseNumber(query.Get(paramParked)))
 	if err != nil {
@@ -133,17 +132,19 @@ func readSingleRetry(ctx context.Context, store Store, table *parking.Table, que
 		return notice{text: "The retry was requested, and has not ended yet.", isRetryPending: true}, nil
 	}
 
-	// The event has left the parking table, but only its claim proves that it was processed.
+	// The event has left the parking table, but only its claim proves that it was processed. If the
+	// claim can't be read, "no longer parked" is still true, so the error is ignored.
 	key := idempotency.Key{SubscriberID: query.Get(paramSubscriber), EventID: query.Get(paramEvent)}
-	record, err := store.Lookup(ctx, key)
+	record, _ := store.Lookup(ctx, key)
 	if record == nil || parking.IsDiscarded(record) {
-		return notice{text: "The event is no longer parked."}, err
+		return notice{text: "The event is no longer parked."}, nil
 	}
 	return notice{text: "The retry succeeded. The event is processed."}, nil
 }
 
 // readBulkRetry counts all of the handler's events, even if only one group was retried, because an
-// event that fails again may move to another group.
+// event that fails again may move to another group. It uses [internalTable], so the store must
+// support parking.
 func readBulkRetry(ctx context.Context, store Store, query url.Values) (notice, error) {
 	progress, err := internalTable(store).Progress(ctx, query.Get(paramOwner), parseNumber(query.Get(paramSince)))
 	if err != nil {

@@ -37,19 +37,7 @@ func idLabels(command string) []string {
 	if act, isAction := actions[command]; isAction {
 		return act.kind.idLabels()
 	}
-
-	switch command {
-	case "event", "parked":
-		return []string{"ID"}
-	case "export", "changes":
-		return kindHandler.idLabels()
-	case "group":
-		return kindGroup.idLabels()
-	case "outbox":
-		return kindOutbox.idLabels()
-	default:
-		return nil
-	}
+	return readCommands[command].idLabels
 }
 
 func (k targetKind) idLabels() []string {
