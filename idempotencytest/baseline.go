@@ -8,7 +8,9 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// testBaseline delivers the events without any failure, and keeps the run as the baseline.
+// testBaseline delivers the events without any failure, and keeps the run as the baseline. If the
+// service writes only inside the event's transaction, there are no late writes to wait for, so it
+// also shortens t.quietPeriod for the later scenarios.
 func (t *crashTest) testBaseline(raceEvents []*message.Message) *finding {
 	t.baselineStartedAt = time.Now()
 	t.baseline = t.play(scenario{})

@@ -46,21 +46,25 @@ func batchKindOf(msg *message.Message) batchKind {
 // testBatches tests the service's batch handlers of one kind. The kinds are tested separately
 // because their rules differ, and there's no telling which handler wrote a given row.
 func (t *crashTest) testBatches(kind batchKind) *finding {
-	hasSuchHandler := len(t.baseline.handledAlone[kind]) > 0
+	hasSuchHandler := len(t.baseline.handledAloneByKind[kind]) > 0
 	if !hasSuchHandler {
 		return nil
 	}
 
+	hasTestedOrder := false
 	for i := range t.events {
 		for _, pair := range t.pairsToBatch(i) {
 			b := &batchTest{crashTest: t, pair: pair, kind: kind}
 			if f := b.test(); f != nil {
 				return f
 			}
+			if b.hasTestedOrder {
+				hasTestedOrder = true
+			}
 		}
 	}
 
-	if kind == orderedBatches && !t.hasTestedBatchOrder {
+	if kind == orderedBatches && !hasTestedOrder {
 		t.logNotTried("the order within a batch",
 			"give Run two events in a row whose order matters, such as two states of one order")
 	}
@@ -93,21 +97,16 @@ type batchTest struct {
 
 	pair eventPair
 	kind batchKind
+
+	// hasTestedOrder is set by test if an ordered batch contained two of the user's events whose order
+	// matters.
+	hasTestedOrder bool
 }
 
 // test checks the batch, first without failures and then with a crash after each statement.
 func (b *batchTest) test() *finding {
-	want := b.playPair(oneByOne, scenario{})
-	if b.isCopySkipped(want) {
-		want = b.replaceSkippedCopy(want)
-	}
-
-	if !b.hasCommittedBoth(want) {
-		b.logNotTried(b.description(), "the second event fails even without a batch")
-		return nil
-	}
-	if !b.hasOneHandlerSeenBoth(want) {
-		b.logNotTried(b.description(), "Run cannot give a copy another event ID")
+	want, ok := b.playReference()
+	if !ok {
 		return nil
 	}
 
@@ -117,7 +116,7 @@ func (b *batchTest) test() *finding {
 	}
 
 	// If only some of the handlers got a batch, those are still worth checking.
-	if len(got.handledAlone[b.kind]) > 0 || !hasTwoForOneHandler(got.handledInBatch) {
+	if !b.hasEveryBatchFormed(got) {
 		b.logNotTried(b.description(),
 			"no batch formed; the store cannot claim one, or a middleware passes one event at a time")
 	}
@@ -141,16 +140,35 @@ func (b *batchTest) test() *finding {
 	return b.testCrashes(want, got)
 }
 
+// playReference plays the pair one by one, replacing a copy that's skipped as a duplicate. If the
+// pair can't share a batch, it logs the reason and returns false.
+func (b *batchTest) playReference() (*run, bool) {
+	want := b.playPair(oneByOne, scenario{})
+	if b.isCopySkipped(want) {
+		want = b.replaceSkippedCopy(want)
+	}
+
+	if !b.hasCommittedBoth(want) {
+		b.logNotTried(b.description(), "the second event fails even without a batch")
+		return nil, false
+	}
+	if !b.hasOneHandlerSeenBoth(want) {
+		b.logNotTried(b.description(), "Run cannot give a copy another event ID")
+		return nil, false
+	}
+	return want, true
+}
+
 // isCopySkipped reports whether the second event is a copy that the run skipped as a duplicate.
 func (b *batchTest) isCopySkipped(r *run) bool {
-	handled := r.handledAlone[b.kind]
+	handled := r.handledAloneByKind[b.kind]
 	return b.pair.isCopy && len(handled) > 0 && !hasTwoForOneHandler(handled)
 }
 
 // replaceSkippedCopy tries other copies as the pair's second event until one counts as a new event.
 // It returns the run without a batch for the pair that it ends up with.
 func (b *batchTest) replaceSkippedCopy(skipped *run) *run {
-	eventID := skipped.handledAlone[b.kind][0].EventID
+	eventID := skipped.handledAloneByKind[b.kind][0].EventID
 
 	want := skipped
 	for _, guess := range guessCopiesWithNewID(b.pair.first, eventID) {
@@ -167,13 +185,13 @@ func (b *batchTest) replaceSkippedCopy(skipped *run) *run {
 // prove that, because parked events are acked too.
 func (b *batchTest) hasCommittedBoth(r *run) bool {
 	claimsBefore := b.baseline.history[b.pair.index].claimCount()
-	return r.reply == acked && r.tables.claimCount() >= claimsBefore+len(r.handled)
+	return r.reply == acked && r.tables.claimCount() >= claimsBefore+len(r.handledAlone)
 }
 
 // hasOneHandlerSeenBoth reports whether a run without a batch gave both events to the same handler.
 // Otherwise, they could never share a batch.
 func (b *batchTest) hasOneHandlerSeenBoth(r *run) bool {
-	return hasTwoForOneHandler(r.handledAlone[b.kind])
+	return hasTwoForOneHandler(r.handledAloneByKind[b.kind])
 }
 
 // hasTwoForOneHandler reports whether any two of the keys belong to the same handler.
@@ -185,10 +203,16 @@ func hasTwoForOneHandler(keys []idempotency.Key) bool {
 	return len(subscribers) < len(keys)
 }
 
+// hasEveryBatchFormed reports whether the events shared a batch, and no handler under test got one
+// alone.
+func (b *batchTest) hasEveryBatchFormed(got *run) bool {
+	return len(got.handledAloneByKind[b.kind]) == 0 && hasTwoForOneHandler(got.handledInBatch)
+}
+
 // hasBatchFailed reports whether an event from the batch was retried alone, which is how the
 // middleware recovers from a failed batch.
 func (b *batchTest) hasBatchFailed(got *run) bool {
-	return slices.ContainsFunc(got.handledAlone[b.kind], func(key idempotency.Key) bool {
+	return slices.ContainsFunc(got.handledAloneByKind[b.kind], func(key idempotency.Key) bool {
 		return slices.Contains(got.handledInBatch, key)
 	})
 }
@@ -257,7 +281,7 @@ func (b *batchTest) testOrderIsStable(want *run) *finding {
 	// A copy differs only in its ID, so it says little about whether the content is applied in
 	// order.
 	if !b.pair.isCopy {
-		b.hasTestedBatchOrder = true
+		b.hasTestedOrder = true
 	}
 
 	for range orderRuns {

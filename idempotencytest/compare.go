@@ -62,15 +62,18 @@ func (t *crashTest) checkProcessed(r *run) *finding {
 	if r.reply != acked {
 		return &finding{
 			problem: "after one failure, the event is never processed",
-			cause: r.explainUnprocessed() +
-				"; if a failed attempt leaves something outside the transaction, move that inside" + orInMemoryState,
+			cause: anyOf(
+				r.explainUnprocessed()+
+					"; if a failed attempt leaves something outside the transaction, move that inside",
+				fixInMemoryState,
+			),
 		}
 	}
 	if r.tables.claimCount() >= t.baseline.tables.claimCount() {
 		return nil
 	}
 
-	cause := r.explainUnprocessed() + orInMemoryState
+	cause := anyOf(r.explainUnprocessed(), fixInMemoryState)
 	if len(r.tables.parkedErrors()) > len(t.baseline.tables.parkedErrors()) {
 		return &finding{problem: "after one failure, the event was parked instead of processed", cause: cause}
 	}

@@ -16,6 +16,10 @@ var (
 
 // driverConn is a connection opened through a [proxyDriver]. All its statements pass through
 // [driverConn.intercept].
+//
+// The real connection must implement [driver.ExecerContext], [driver.ConnPrepareContext] and
+// [driver.ConnBeginTx], or the methods that need them panic. [driver.QueryerContext] and
+// [driver.NamedValueChecker] are optional, since database/sql has a fallback for [driver.ErrSkip].
 type driverConn struct {
 	driver.Conn
 
@@ -214,7 +218,8 @@ func (t driverTx) Rollback() error {
 	return t.conn.intercept("rollback", t.Tx.Rollback)
 }
 
-// driverStmt is a prepared statement on a [driverConn].
+// driverStmt is a prepared statement on a [driverConn]. The real statement must implement
+// [driver.StmtExecContext] and [driver.StmtQueryContext].
 type driverStmt struct {
 	driver.Stmt
 

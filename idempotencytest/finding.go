@@ -15,7 +15,7 @@ type finding struct {
 	// diffs lists the rows or payload fields that show the problem, if there are any.
 	diffs []difference
 
-	// cause gives the likely reason, followed by the fix.
+	// cause gives the likely reason, followed by the fix. Use [anyOf] if there are several.
 	cause string
 }
 
@@ -29,18 +29,18 @@ func (f *finding) String() string {
 	return b.String()
 }
 
-// These phrases are shared by several causes. The test can't see into the service's memory, so the
-// ones about in-memory state are worded as possibilities.
-const (
-	// causeSeparator introduces an alternative cause, aligned under "cause:".
-	causeSeparator = "\n       or: "
+// anyOf lists alternative causes, each on its own line and aligned under "cause:".
+func anyOf(causes ...string) string {
+	return strings.Join(causes, "\n       or: ")
+}
 
+// These phrases are shared by several causes. The test can't see into the service's memory, so the
+// one about in-memory state is worded as a possibility.
+const (
 	fixInMemoryState = "if a count or other state in memory decides the result, " +
 		"keep it in a table that the handler's transaction writes, " +
 		"because AfterCommit does not save it from a crash; " +
 		"if it decides a call, publish a message, and call from that message's handler"
-
-	orInMemoryState = causeSeparator + fixInMemoryState
 
 	fixPublishing = "publish through outbox.OpenPublisher and give the message the handler's context, " +
 		"or return the message from the handler"
@@ -58,7 +58,7 @@ func (t *crashTest) explainFailedBaseline() string {
 		cause += "; " + r.explainSeveralTopics()
 	}
 	if r.pendingCallError != "" && len(r.effects) > 0 {
-		cause += causeSeparator + "Call.Once runs the handler again after a rollback; " + fixInMemoryState
+		return anyOf(cause, "Call.Once runs the handler again after a rollback; "+fixInMemoryState)
 	}
 	return cause
 }
@@ -92,17 +92,18 @@ func (r *run) explainSeveralTopics() string {
 // explainEffects returns the likely reason why a run's effects differ from the baseline's.
 func (t *crashTest) explainEffects(r *run, want, got []string) string {
 	if len(got) > len(want) {
-		return "if the handler makes the call itself, a retry repeats it, and a mark in a row rolls back; " +
+		// A "mark" is something that the handler writes to remember that it has made the call.
+		const repeatedCall = "if the handler makes the call itself, a retry repeats it, " +
+			"and a mark in a row rolls back; " +
 			"make the call with Call.Once, " +
 			"or give the service an idempotency key that is the same for each delivery; " +
-			"to keep a mark, leave the handler out of Install, or write the mark on the real pool, except on SQLite" +
-			orInMemoryState
+			"to keep a mark, leave the handler out of Install, or write the mark on the real pool, except on SQLite"
+		return anyOf(repeatedCall, fixInMemoryState)
 	}
 
 	cause := t.explainOutput(r, want, got, "make the call with Call.Once")
 	if len(got) == len(want) {
-		return "if the text for s.Effect has a time, a random value or a generated ID, leave that out" +
-			causeSeparator + cause
+		return anyOf("if the text for s.Effect has a time, a random value or a generated ID, leave that out", cause)
 	}
 	return cause
 }
@@ -113,8 +114,9 @@ func (t *crashTest) explainOutput(r *run, want, got []string, fix string) string
 	// A crash at the commit loses both in-memory state and the work that follows the commit. The
 	// two look the same from outside, so name both.
 	if len(got) < len(want) && r.scenario.fault.isCrashAtEventCommit() {
-		return "the process died right after a commit; if the service sends it after the commit, as in AfterCommit, " +
-			fix + orInMemoryState
+		sentAfterCommit := "the process died right after a commit; " +
+			"if the service sends it after the commit, as in AfterCommit, " + fix
+		return anyOf(sentAfterCommit, fixInMemoryState)
 	}
 	return t.explainDiffs(r, nil)
 }
@@ -123,12 +125,14 @@ func (t *crashTest) explainOutput(r *run, want, got []string, fix string) string
 // lists the affected tables, and is nil if the difference lies elsewhere.
 func (t *crashTest) explainDiffs(r *run, diffs []difference) string {
 	if r.scenario.shutdownAt > 0 {
-		return "the handler's context ended; if the handler then returns nil, return the context's error" +
-			orInMemoryState
+		return anyOf(
+			"the handler's context ended; if the handler then returns nil, return the context's error",
+			fixInMemoryState,
+		)
 	}
 	if r.swallowed.statement != nil {
 		// The handler may expect the error and already use a savepoint, so offer a second cause.
-		return explainSwallowedError(r.swallowed.statement) + orInMemoryState
+		return anyOf(explainSwallowedError(r.swallowed.statement), fixInMemoryState)
 	}
 
 	for _, stmt := range slices.Concat(t.baseline.statements, r.statements) {
@@ -137,10 +141,12 @@ func (t *crashTest) explainDiffs(r *run, diffs []difference) string {
 		}
 	}
 
-	return "the result was different the second time; a crash loses memory, and a rollback does not undo it; " +
-		fixInMemoryState + causeSeparator +
-		`if a throttle or a "seen" mark only saves work, set it in idempotency.AfterCommit, or keep it in a table` +
-		causeSeparator + "if the handler decides by what it did in another service, keep that state in a table"
+	return anyOf(
+		"the result was different the second time; a crash loses memory, and a rollback does not undo it; "+
+			fixInMemoryState,
+		`if a throttle or a "seen" mark only saves work, set it in idempotency.AfterCommit, or keep it in a table`,
+		"if the handler decides by what it did in another service, keep that state in a table",
+	)
 }
 
 func explainSwallowedError(stmt *statement) string {

@@ -21,9 +21,9 @@ const (
 	mysqlInstanceOption = "&open_this_with_Driver_of_Service="
 )
 
-// mysqlDSN splits a DSN into the server, a database name that the test doesn't use, and the
-// driver's options.
-var mysqlDSN = regexp.MustCompile(`^(?P<server>(?:.*@)?(?:tcp|unix)\(.*?\)/)([^?]*)\??(?P<options>.*)$`)
+// mysqlDSN captures a DSN's server and driver options. It skips the database name, which the test
+// doesn't use.
+var mysqlDSN = regexp.MustCompile(`^(?P<server>(?:.*@)?(?:tcp|unix)\(.*?\)/)[^?]*\??(?P<options>.*)$`)
 
 // mysql is a [database] on the user's MySQL or MariaDB server, where it stays for later tests. It
 // relies on the user's test to import the driver.
@@ -48,6 +48,8 @@ type mysql struct {
 	saved  snapshot
 }
 
+// openMySQL connects to the server and reserves a database. The caller must have checked that dsn
+// matches [mysqlDSN].
 func openMySQL(ctx context.Context, dsn string) (*mysql, error) {
 	parts := mysqlDSN.FindStringSubmatch(dsn)
 	server := parts[mysqlDSN.SubexpIndex("server")]

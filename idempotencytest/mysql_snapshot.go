@@ -59,9 +59,9 @@ func (m *mysql) save() error {
 	}
 
 	for _, t := range m.tables {
-		create := fmt.Sprintf("create table %s like `%s`", t.backupName, t.name)
-		fill := fmt.Sprintf("insert into %s (%s) select %s from `%s`",
-			t.backupName, t.columnList, t.columnList, t.name)
+		create := fmt.Sprintf("create table %s like %s", t.backupName, quoteMySQLName(t.name))
+		fill := fmt.Sprintf("insert into %s (%s) select %s from %s",
+			t.backupName, t.columnList, t.columnList, quoteMySQLName(t.name))
 		if err := m.exec(create, fill); err != nil {
 			return err
 		}
@@ -148,9 +148,9 @@ func (m *mysql) restoreChangedTables() (int, error) {
 			continue
 		}
 
-		refill := fmt.Sprintf("insert into `%s` (%s) select %s from %s",
-			t.name, t.columnList, t.columnList, t.backupName)
-		if err := m.exec("delete from `"+t.name+"`", refill); err != nil {
+		refill := fmt.Sprintf("insert into %s (%s) select %s from %s",
+			quoteMySQLName(t.name), t.columnList, t.columnList, t.backupName)
+		if err := m.exec("delete from "+quoteMySQLName(t.name), refill); err != nil {
 			return 0, err
 		}
 		restored++
@@ -167,8 +167,8 @@ func (m *mysql) resetAutoIncrement(ids idMode) error {
 		}
 
 		// The query returns the highest ID, plus the step if the IDs are to advance.
-		query := fmt.Sprintf("select coalesce(max(`%s`), 0) + if(%t, %d, 0) from `%s`",
-			t.autoIncrementColumn, ids == advancedIDs, mysqlAdvancedIDStep, t.name)
+		query := fmt.Sprintf("select coalesce(max(%s), 0) + if(%t, %d, 0) from %s",
+			quoteMySQLName(t.autoIncrementColumn), ids == advancedIDs, mysqlAdvancedIDStep, quoteMySQLName(t.name))
 		values, err := queryColumn(m.db, query)
 		if err != nil {
 			return err
@@ -176,7 +176,8 @@ func (m *mysql) resetAutoIncrement(ids idMode) error {
 
 		// With sameIDs, this is the highest ID in use, and the server moves on to the next one.
 		resumeAt := values[0]
-		if err := m.exec(fmt.Sprintf("alter table `%s` auto_increment = %s", t.name, resumeAt)); err != nil {
+		alter := fmt.Sprintf("alter table %s auto_increment = %s", quoteMySQLName(t.name), resumeAt)
+		if err := m.exec(alter); err != nil {
 			return err
 		}
 	}
@@ -186,7 +187,7 @@ func (m *mysql) resetAutoIncrement(ids idMode) error {
 func (m *mysql) read() (snapshot, error) {
 	tables := make(snapshot)
 	for _, t := range m.tables {
-		result, err := queryTable(m.db, "select "+t.columnList+" from `"+t.name+"`")
+		result, err := queryTable(m.db, "select "+t.columnList+" from "+quoteMySQLName(t.name))
 		if err != nil {
 			return nil, err
 		}
@@ -194,4 +195,8 @@ func (m *mysql) read() (snapshot, error) {
 		tables[t.name] = table{columns: t.columnNames(), rows: result.rows}
 	}
 	return tables, nil
+}
+
+func quoteMySQLName(name string) string {
+	return "`" + name + "`"
 }

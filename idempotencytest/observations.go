@@ -26,26 +26,23 @@ const poisonReasonMetadata = "reason_poisoned"
 // observations is the part of a [run] that the service's goroutines report as they work. The
 // methods that also need the scenario or the tables, such as [run.handlerStarted], belong to run.
 type observations struct {
-	// mu guards the other fields while the service's goroutines are using them.
+	// mu guards the other fields while the service is running. The checks read them without it, so
+	// they must wait until the service has been stopped.
 	mu sync.Mutex
 
 	published  []publishedMessage
 	effects    []string
 	effectKeys map[string]bool
 
-	// handled lists the events that handlers received outside a batch, in order and without
+	// handledAlone lists the events that handlers received outside a batch, in order and without
 	// retries.
-	handled []idempotency.Key
+	handledAlone []idempotency.Key
 
-	// handledAlone has the same keys as handled, grouped by the kind of handler.
-	handledAlone map[batchKind][]idempotency.Key
+	// handledAloneByKind has the same keys as handledAlone, grouped by the kind of handler.
+	handledAloneByKind map[batchKind][]idempotency.Key
 
 	// handledInBatch lists the events that handlers received as part of a batch.
 	handledInBatch []idempotency.Key
-
-	// kindUnderTest is the kind of handler that a [batchTest] is testing. It's noBatches in all
-	// other runs.
-	kindUnderTest batchKind
 
 	// hasUnprotectedHandler is true if a handler ran without the middleware.
 	hasUnprotectedHandler bool
@@ -78,10 +75,21 @@ type observations struct {
 
 func newObservations() *observations {
 	return &observations{
-		effectKeys:   make(map[string]bool),
-		handledAlone: make(map[batchKind][]idempotency.Key),
-		gaveUp:       make(chan struct{}),
+		effectKeys:         make(map[string]bool),
+		handledAloneByKind: make(map[batchKind][]idempotency.Key),
+		gaveUp:             make(chan struct{}),
 	}
+}
+
+// recordHandledAloneLocked records a handler call outside a batch, unless it's a retry.
+func (o *observations) recordHandledAloneLocked(key idempotency.Key, kind batchKind) (isFirstCall bool) {
+	if slices.Contains(o.handledAlone, key) {
+		return false
+	}
+
+	o.handledAlone = append(o.handledAlone, key)
+	o.handledAloneByKind[kind] = append(o.handledAloneByKind[kind], key)
+	return true
 }
 
 // handlerReturned records a handler's result, and gives up on the run if the handler keeps failing.
@@ -129,12 +137,12 @@ func hasFailedTooOften(errs []string) bool {
 	return !hasChanged
 }
 
-// handledKeys returns a copy of o.handled that's safe to use while the service is running.
+// handledKeys returns a copy of o.handledAlone that's safe to use while the service is running.
 func (o *observations) handledKeys() []idempotency.Key {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
-	return slices.Clone(o.handled)
+	return slices.Clone(o.handledAlone)
 }
 
 // hasHandlerReturned reports whether any handler has returned, or a PoisonQueue has taken an event.
@@ -211,11 +219,4 @@ func (o *observations) recordedEffects() []string {
 	defer o.mu.Unlock()
 
 	return slices.Clone(o.effects)
-}
-
-func (o *observations) batchKindUnderTest() batchKind {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-
-	return o.kindUnderTest
 }

@@ -10,11 +10,20 @@ import (
 
 // run records the outcome of playing one [scenario]. It covers everything from the first delivery
 // to the last, so it spans several instances of the service if one crashes.
+//
+// The methods that don't lock mu, such as [run.allErrors], are for use after the service has been
+// stopped.
 type run struct {
 	// observations has the fields that the service's goroutines write, and the mutex for them.
 	*observations
 
+	// scenario and kindUnderTest are also guarded by mu, because handlers read them and
+	// [run.resetForBatchTest] sets them while the service is running.
 	scenario scenario
+
+	// kindUnderTest is the kind of handler that a [batchTest] is testing. It's noBatches in all
+	// other runs.
+	kindUnderTest batchKind
 
 	// tables is the state of the database at the end of the run.
 	tables snapshot
@@ -59,7 +68,7 @@ func newRun() *run {
 
 // handlerStarted records that a handler is about to process msg outside a batch, and reports
 // whether the scenario calls for a shutdown at this point.
-func (r *run) handlerStarted(msg *message.Message) bool {
+func (r *run) handlerStarted(msg *message.Message) (isShutdownDue bool) {
 	key, isProtected := idempotency.KeyFromContext(msg.Context())
 	kind := batchKindOf(msg)
 
@@ -69,13 +78,16 @@ func (r *run) handlerStarted(msg *message.Message) bool {
 	if !isProtected {
 		r.hasUnprotectedHandler = true
 	}
-	if slices.Contains(r.handled, key) {
-		return false
-	}
 
-	r.handled = append(r.handled, key)
-	r.handledAlone[kind] = append(r.handledAlone[kind], key)
-	return len(r.handled) == r.scenario.shutdownAt
+	isFirstCall := r.recordHandledAloneLocked(key, kind)
+	return isFirstCall && len(r.handledAlone) == r.scenario.shutdownAt
+}
+
+func (r *run) batchKindUnderTest() batchKind {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	return r.kindUnderTest
 }
 
 // countOutboxAsPublished adds the messages that are still in an outbox to the published ones.
@@ -83,6 +95,10 @@ func (r *run) countOutboxAsPublished() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
+	r.countOutboxAsPublishedLocked()
+}
+
+func (r *run) countOutboxAsPublishedLocked() {
 	r.published = append(r.published, r.tables.outboxMessages()...)
 }
 
@@ -94,8 +110,8 @@ func (r *run) resetForBatchTest(kind batchKind, sc scenario) {
 	r.scenario = sc
 	r.kindUnderTest = kind
 
-	r.handled = nil
-	clear(r.handledAlone)
+	r.handledAlone = nil
+	clear(r.handledAloneByKind)
 	r.handlerErrors = nil
 	r.pendingCallError = ""
 }
@@ -107,9 +123,9 @@ func (r *run) finishWithOutput(tables snapshot) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	r.published = append(r.published, tables.outboxMessages()...)
-	tables.addOutput(r.published, r.effects)
 	r.tables = tables
+	r.countOutboxAsPublishedLocked()
+	r.tables.addOutput(r.published, r.effects)
 }
 
 // faultTargets returns the statements at which a later run can inject a fault.

@@ -67,16 +67,10 @@ const pgTerminateSessionsSQL = `do $$ begin loop
 // The shift reassembles the 64-bit key that pg_locks shows as two halves. The result of
 // hashtextextended is the key that package outbox locks: a hash of the table's qualified name.
 const pgSessionLeaksSQL = `select 'the advisory lock ' || objid || ' is still held' from pg_locks
-			where locktype = 'advisory' and pid <> pg_backend_pid() and database = ` + pgCurrentDatabaseOID + `
+			where locktype = 'advisory' and pid <> pg_backend_pid() and database = (select oid from pg_database where datname = current_database())
 				and (classid::bigint << 32 | objid::bigint) not in (
 					select hashtextextended(relnamespace::regnamespace || '.' || relname, 0) from pg_class where relname like 'idempotency%outbox')
-		union all ` + pgTemporaryTableLeaks
-
-// pgCurrentDatabaseOID is the ID of the test's database.
-const pgCurrentDatabaseOID = `(select oid from pg_database where datname = current_database())`
-
-// pgTemporaryTableLeaks describes each temporary table.
-const pgTemporaryTableLeaks = `select 'the temporary table ' || relname || ' still exists' from pg_class where relpersistence = 't' and relkind = 'r'`
+		union all select 'the temporary table ' || relname || ' still exists' from pg_class where relpersistence = 't' and relkind = 'r'`
 
 // pgIsWaitingForLockSQL reports whether any session in the database is blocked by a lock.
 const pgIsWaitingForLockSQL = `select exists (select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock')`

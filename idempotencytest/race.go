@@ -8,7 +8,13 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-const reasonOppositeOrderFails = "the events fail in the opposite order"
+// These are the reasons for logging a race as not tried.
+const (
+	reasonSecondNotStarted   = "the second handler did not start; allow two connections and two events at a time"
+	reasonOneNotProcessed    = "one of them was not processed; see the log of the service"
+	reasonSecondStalled      = "the second handler neither finished nor waited for the database"
+	reasonOppositeOrderFails = "the events fail in the opposite order"
+)
 
 // testRaces races each event with a copy of itself, and then the last event with each of the events
 // from [Service.RaceWith].
@@ -46,7 +52,7 @@ func (t *crashTest) testRaceWithCopy(index int) *finding {
 		if !serial.isSecondHandled {
 			continue
 		}
-		if !serial.hasAckedBoth() {
+		if !serial.hasAckedBoth {
 			hasCopyFailed = true
 			continue
 		}
@@ -54,7 +60,7 @@ func (t *crashTest) testRaceWithCopy(index int) *finding {
 		if f := race.testInterleavings(statements, serial); f != nil {
 			return f
 		}
-		if serial.hasReachedAllHandlers() {
+		if serial.hasReachedAllHandlers {
 			hasReachedAllHandlers = true
 		}
 	}
@@ -82,7 +88,7 @@ func (t *crashTest) playCopiesSerially(index int) iter.Seq2[raceTest, serialResu
 		if !yield(race, serial) {
 			return
 		}
-		if serial.hasReachedAllHandlers() {
+		if serial.duplicateID == "" {
 			return
 		}
 
@@ -118,7 +124,7 @@ func (t *crashTest) testRaceWithUserEvent(event *message.Message) *finding {
 	}
 
 	serial := race.playSerially(sameIDs)
-	if !serial.hasAckedBoth() || serial.tables.claimCount() <= t.baseline.tables.claimCount() {
+	if !serial.hasAckedBoth || serial.tables.claimCount() <= t.baseline.tables.claimCount() {
 		return &finding{problem: "the event of RaceWith is never processed", cause: explainUnprocessedRaceEvent(serial)}
 	}
 	if f := race.testInterleavings(serial.run.handlerStatements(last), serial); f != nil {
@@ -127,7 +133,7 @@ func (t *crashTest) testRaceWithUserEvent(event *message.Message) *finding {
 
 	reversed := race.reversed()
 	reversedSerial := reversed.playSerially(sameIDs)
-	if !reversedSerial.hasAckedBoth() {
+	if !reversedSerial.hasAckedBoth {
 		t.logNotTried("the event of RaceWith first", reasonOppositeOrderFails)
 		return nil
 	}
@@ -172,56 +178,62 @@ func (r raceTest) testInterleavings(statements []statement, serial serialResult)
 }
 
 func (r raceTest) testGapBefore(stmt statement, serial serialResult) *finding {
-	tables, notTriedReason := r.playConcurrently(stmt.position, serial.duration)
+	description := fmt.Sprintf("two events at once before %q", stmt.summary())
 
-	hasOverlapped := tables != nil
-	if hasOverlapped {
-		diffs, canCompare := r.diffFromBothOrders(serial.tables, tables)
-		if len(diffs) > 0 {
-			return &finding{
-				problem: "two events at once leave what they never leave one after the other",
-				diffs:   diffs,
-				cause:   r.explainRace(stmt) + orInMemoryState,
-			}
-		}
-		if !canCompare && notTriedReason == "" {
-			notTriedReason = reasonOppositeOrderFails
+	concurrent := r.playConcurrently(stmt.position, serial.duration)
+	if concurrent.status == raceNotTried {
+		r.logNotTried(description, concurrent.reason)
+		return nil
+	}
+
+	diffs, canCompare := r.replayAndCompare(serial.tables, concurrent.tables)
+	if len(diffs) > 0 {
+		return &finding{
+			problem: "two events at once leave what they never leave one after the other",
+			diffs:   diffs,
+			cause:   anyOf(r.explainRace(stmt), fixInMemoryState),
 		}
 	}
 
-	if notTriedReason != "" {
-		r.logNotTried(fmt.Sprintf("two events at once before %q", stmt.summary()), notTriedReason)
+	if concurrent.status == racePartial {
+		r.logNotTried(description, concurrent.reason)
+	} else if !canCompare {
+		r.logNotTried(description, reasonOppositeOrderFails)
 	}
 	return nil
 }
 
-// diffFromBothOrders returns differences only if the concurrent result matches neither serial
+// replayAndCompare returns differences only if the concurrent result matches neither serial
 // order. canCompare is false if the opposite order is needed, but the events fail in that order.
 //
 // Before it reports a difference, it plays more runs, which may add columns to r.ignored.
-func (r raceTest) diffFromBothOrders(inOrder, concurrent snapshot) (diffs []difference, canCompare bool) {
+func (r raceTest) replayAndCompare(inOrder, concurrent snapshot) (diffs []difference, canCompare bool) {
 	if r.ignored.sameTables(inOrder, concurrent) {
 		return nil, true
 	}
 
 	opposite := r.reversed().playSerially(sameIDs)
-	if !opposite.hasAckedBoth() {
+	if !opposite.hasAckedBoth {
 		return nil, false
 	}
 	if r.ignored.sameTables(opposite.tables, concurrent) {
 		return nil, true
 	}
 
-	// The baseline can't reveal a timestamp, random value or generated ID that only a second event
-	// writes, such as updated_at. Repeat both orders to find those.
-	waitForNextSecond(time.Now())
-	r.relearnColumns(inOrder)
-	r.reversed().relearnColumns(opposite.tables)
-
+	r.relearnFromBothOrders(inOrder, opposite.tables)
 	if r.ignored.sameTables(inOrder, concurrent) {
 		return nil, true
 	}
 	return r.ignored.diffTables(opposite.tables, concurrent), true
+}
+
+// relearnFromBothOrders repeats both serial orders in a later second, and adds the columns that
+// change to the whole test's ignore list. The baseline can't reveal a timestamp, random value or
+// generated ID that only a second event writes, such as updated_at.
+func (r raceTest) relearnFromBothOrders(inOrder, opposite snapshot) {
+	waitForNextSecond(time.Now())
+	r.relearnColumns(inOrder)
+	r.reversed().relearnColumns(opposite)
 }
 
 // relearnColumns plays the events serially again, and ignores the columns that differ from the

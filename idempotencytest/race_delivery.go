@@ -25,11 +25,17 @@ type serialResult struct {
 	// run holds the statements of the first event and the errors of both.
 	run *run
 
+	hasAckedBoth bool
+
 	// tables is nil unless both events were acked.
 	tables snapshot
 
 	// isSecondHandled is true if at least one handler ran for the second event.
 	isSecondHandled bool
+
+	// hasReachedAllHandlers is true if every handler that ran for the first event also ran for the
+	// second.
+	hasReachedAllHandlers bool
 
 	// duplicateID is the first event's ID if one of its handlers didn't run for the second event,
 	// which suggests that the handler saw the same ID twice.
@@ -37,16 +43,6 @@ type serialResult struct {
 
 	// duration is how long the two deliveries took together.
 	duration time.Duration
-}
-
-func (s serialResult) hasAckedBoth() bool {
-	return s.tables != nil
-}
-
-// hasReachedAllHandlers reports whether every handler that ran for the first event also ran for the
-// second.
-func (s serialResult) hasReachedAllHandlers() bool {
-	return s.duplicateID == ""
 }
 
 // playSerially delivers the second event after the first has been acked.
@@ -69,14 +65,17 @@ func (r raceTest) playSerially(ids idMode) serialResult {
 	secondReply := s.deliver(r.pair.second)
 	duration := time.Since(startedAt)
 	secondKeys := s.run.handledKeys()[len(earlierKeys)+len(firstKeys):]
+	duplicateID := findDuplicateID(firstKeys, secondKeys)
 
 	result := serialResult{
-		run:             s.run,
-		isSecondHandled: len(secondKeys) > 0,
-		duplicateID:     findDuplicateID(firstKeys, secondKeys),
-		duration:        duration,
+		run:                   s.run,
+		hasAckedBoth:          secondReply == acked,
+		isSecondHandled:       len(secondKeys) > 0,
+		hasReachedAllHandlers: duplicateID == "",
+		duplicateID:           duplicateID,
+		duration:              duration,
 	}
-	if secondReply == acked {
+	if result.hasAckedBoth {
 		result.tables = r.finishRun(s)
 	}
 	return result
@@ -96,16 +95,35 @@ func findDuplicateID(firstKeys, secondKeys []idempotency.Key) string {
 	return ""
 }
 
+// raceStatus says how far an attempt to overlap two events got.
+type raceStatus int
+
+const (
+	// raceNotTried means that the events didn't overlap, or weren't both processed.
+	raceNotTried raceStatus = iota
+
+	// racePartial means that the wait for the second event timed out. A partial overlap may still
+	// expose a bug.
+	racePartial
+
+	// raceComplete means that the second event got as far as the database allowed during the pause.
+	raceComplete
+)
+
+// concurrentResult is the outcome of processing a pair of events at the same time.
+type concurrentResult struct {
+	status raceStatus
+
+	// tables is nil for raceNotTried.
+	tables snapshot
+
+	// reason explains any status other than raceComplete.
+	reason string
+}
+
 // playConcurrently pauses the first event at the given statement, and delivers the second in the
 // meantime.
-//
-// It returns one of the following:
-//
-//   - Only tables, if the second event got as far as the database allowed during the pause.
-//   - Only notTriedReason, if the events didn't overlap or weren't both processed.
-//   - Both, if the wait for the second event timed out, since a partial overlap may still expose a
-//     bug.
-func (r raceTest) playConcurrently(at position, serialDuration time.Duration) (tables snapshot, notTriedReason string) {
+func (r raceTest) playConcurrently(at position, serialDuration time.Duration) concurrentResult {
 	pause := fault{kind: faultPause, at: at, paused: make(chan struct{}), resume: make(chan struct{})}
 	s := r.prepareForPair(r.pair, scenario{fault: pause})
 	defer s.stop()
@@ -116,7 +134,7 @@ func (r raceTest) playConcurrently(at position, serialDuration time.Duration) (t
 	case <-pause.paused:
 	case <-replies:
 		close(pause.resume)
-		return nil, reasonFewerStatements
+		return concurrentResult{status: raceNotTried, reason: reasonFewerStatements}
 	}
 
 	handledBefore := len(s.run.handledKeys())
@@ -129,17 +147,17 @@ func (r raceTest) playConcurrently(at position, serialDuration time.Duration) (t
 	laterReply := <-replies
 
 	if !hasSecondStarted {
-		return nil, "the second handler did not start; allow two connections and two events at a time"
+		return concurrentResult{status: raceNotTried, reason: reasonSecondNotStarted}
 	}
 	if earlierReply != acked || laterReply != acked {
-		return nil, "one of them was not processed; see the log of the service"
+		return concurrentResult{status: raceNotTried, reason: reasonOneNotProcessed}
 	}
 
-	tables = r.finishRun(s)
+	tables := r.finishRun(s)
 	if !isDoneOrBlocked {
-		return tables, "the second handler neither finished nor waited for the database"
+		return concurrentResult{status: racePartial, tables: tables, reason: reasonSecondStalled}
 	}
-	return tables, ""
+	return concurrentResult{status: raceComplete, tables: tables}
 }
 
 // waitUntilDoneOrBlocked waits for the second event to finish or to block on a database lock, and

@@ -109,10 +109,6 @@ type crashTest struct {
 	baselineStartedAt    time.Time
 	hasLearnedTimestamps bool
 
-	// hasTestedBatchOrder is true once an ordered batch has contained two of the user's events
-	// whose order matters.
-	hasTestedBatchOrder bool
-
 	// hasLateWork is true once a handler's context has been used after the handler returned.
 	hasLateWork atomic.Bool
 }
