@@ -13,13 +13,13 @@ import (
 
 // callTests run if the store implements [idempotency.CallLedger] and [idempotency.Operator].
 var callTests = []testCase{
-	{name: "AnswerIsKept", run: withCallStore(testCallResponse)},
-	{name: "OneHolderCalls", run: withCallStore(testCallHolder)},
-	{name: "RepeatedOnlyInTime", run: withCallStore(testCallRepeat)},
-	{name: "NotExecutedIsForgotten", run: withCallStore(testCallNotExecuted)},
-	{name: "IDsAreComparedByteByByte", run: withCallStore(testCallIDs)},
+	{name: "AnswerIsKept", run: withCallStore(testCallAnswerIsKept)},
+	{name: "OneHolderCalls", run: withCallStore(testOneHolderCalls)},
+	{name: "RepeatedOnlyInTime", run: withCallStore(testCallRepeatedOnlyInTime)},
+	{name: "NotExecutedIsForgotten", run: withCallStore(testCallNotExecutedIsForgotten)},
+	{name: "IDsAreComparedByteByByte", run: withCallStore(testCallIDsAreComparedByteByByte)},
 	{name: "OpenCalls", run: withCallStore(testOpenCalls)},
-	{name: "SettledByHand", run: withCallStore(testCallSettled)},
+	{name: "SettledByHand", run: withCallStore(testCallSettledByHand)},
 }
 
 // sampleRequest is the request that [intentOf] uses. It has characters that a store might mangle.
@@ -43,7 +43,7 @@ func withCallStore(run func(t *testing.T, store callStore)) testFunc {
 	}
 }
 
-func testCallResponse(t *testing.T, store callStore) {
+func testCallAnswerIsKept(t *testing.T, store callStore) {
 	const firstResponse = `"first \\ \u0000"`
 	call := intentOf("1")
 	call.Repeat = time.Hour
@@ -73,7 +73,7 @@ func testCallResponse(t *testing.T, store callStore) {
 	require.Equal(t, `null`, string(requireDenied(t, store, intentOf("without an intent")).Answer))
 }
 
-func testCallHolder(t *testing.T, store callStore) {
+func testOneHolderCalls(t *testing.T, store callStore) {
 	winner := intentOf("1")
 	winner.Repeat = time.Hour
 	winner.Holder = raceToBegin(t, store, winner)
@@ -122,7 +122,7 @@ func raceToBegin(t *testing.T, store callStore, intent idempotency.CallIntent) s
 	return <-notDenied
 }
 
-func testCallRepeat(t *testing.T, store callStore) {
+func testCallRepeatedOnlyInTime(t *testing.T, store callStore) {
 	call := intentOf("1")
 	call.Timeout = 0
 	requireBegun(t, store, call)
@@ -143,7 +143,7 @@ func testCallRepeat(t *testing.T, store callStore) {
 	require.Equal(t, sampleRequest, string(requireDenied(t, store, call).Request))
 }
 
-func testCallNotExecuted(t *testing.T, store callStore) {
+func testCallNotExecutedIsForgotten(t *testing.T, store callStore) {
 	call := intentOf("1")
 	call.Repeat = time.Hour
 
@@ -179,7 +179,7 @@ func testCallNotExecuted(t *testing.T, store callStore) {
 	require.Equal(t, `1`, string(requireDenied(t, store, call).Answer))
 }
 
-func testCallIDs(t *testing.T, store callStore) {
+func testCallIDsAreComparedByteByByte(t *testing.T, store callStore) {
 	ids := []idempotency.CallID{
 		{Name: "a", Key: "b"},
 		{Name: "A", Key: "b"},
@@ -224,9 +224,9 @@ func testOpenCalls(t *testing.T, store callStore) {
 	require.Empty(t, list("", unreachedAge, 10))
 }
 
-// testCallSettled checks the two ways an operator can resolve a call: supplying its response, or
-// forgetting it so that it can be made again.
-func testCallSettled(t *testing.T, store callStore) {
+// testCallSettledByHand checks the two ways an operator can resolve a call: supplying its response,
+// or forgetting it so that it can be made again.
+func testCallSettledByHand(t *testing.T, store callStore) {
 	// Neither method affects a call that hasn't begun.
 	call := intentOf("1")
 	require.False(t, forgetCall(t, store, call.CallID))
