@@ -18,7 +18,7 @@ var errNoTx = fmt.Errorf(
 )
 
 // txKey is the context key for a transaction that the user manages. InTx sets it and
-// userOrHandlerTx reads it. It can't be an argument because Watermill fixes the signature of
+// userTx reads it. It can't be an argument because Watermill fixes the signature of
 // Publish.
 type txKey struct{}
 
@@ -39,15 +39,10 @@ type txFinder func(ctx context.Context) (any, error)
 // userOrHandlerTx is the [txFinder] for an [Outbox]. It prefers a transaction from [InTx] to the
 // handler's transaction, even if the handler's was added to the context later.
 func userOrHandlerTx(ctx context.Context) (any, error) {
-	if tx := ctx.Value(txKey{}); tx != nil {
+	if tx := userTx(ctx); tx != nil {
 		return tx, nil
 	}
-
-	tx, err := idempotency.TxFromContext[any](ctx)
-	if errors.Is(err, idempotency.ErrNoTx) {
-		return nil, errNoTx
-	}
-	return tx, err
+	return handlerTx(ctx)
 }
 
 // innermostTx is the [txFinder] for a [Publisher]. It uses whichever transaction was added to the
@@ -58,7 +53,23 @@ func innermostTx(ctx context.Context) (any, error) {
 	if isUserTxInnermost {
 		return userOrHandlerTx(ctx)
 	}
+
+	// A Publisher only gets here with a handler's context, so errNoTx's advice doesn't apply.
 	return idempotency.TxFromContext[any](ctx)
+}
+
+// userTx returns the transaction that was passed to [InTx], or nil.
+func userTx(ctx context.Context) any {
+	return ctx.Value(txKey{})
+}
+
+// handlerTx returns the handler's transaction, or errNoTx if there is none.
+func handlerTx(ctx context.Context) (any, error) {
+	tx, err := idempotency.TxFromContext[any](ctx)
+	if errors.Is(err, idempotency.ErrNoTx) {
+		return nil, errNoTx
+	}
+	return tx, err
 }
 
 // outsideHandler hides the values of ctx if it belongs to a handler. The outbox may have been given

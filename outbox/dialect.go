@@ -82,12 +82,13 @@ type leaseDialect interface {
 	// instance has the lease.
 	takeBatch(ctx context.Context, q querier) ([]storedMessage, error)
 
-	// setLease makes the lease on the batch that starts at firstOffset expire after ttl. A ttl of
-	// zero releases the lease.
-	setLease(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error
+	// setLeaseExpiry makes the lease on the batch that starts at firstOffset expire after ttl. A
+	// ttl of zero releases the lease.
+	setLeaseExpiry(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error
 
-	// holdLease takes or renews the lease for owner, and reports whether owner now has it.
-	holdLease(ctx context.Context, q querier, owner int64) (bool, error)
+	// acquireOrRenewLease takes or renews the lease for owner, and reports whether owner now has
+	// it.
+	acquireOrRenewLease(ctx context.Context, q querier, owner int64) (bool, error)
 
 	// releaseLease releases the lease if owner has it. On MySQL and SQLite, owner may also be a
 	// batch's first offset.

@@ -11,7 +11,7 @@ import (
 // from an earlier poll.
 func (f *keyedForwarder) updateLease(ctx context.Context, conn *sql.Conn) (bool, error) {
 	if f.tableState == tableHasMessages {
-		acquired, err := f.outbox.dialect.holdLease(ctx, conn, f.owner)
+		acquired, err := f.outbox.dialect.acquireOrRenewLease(ctx, conn, f.owner)
 		if err != nil {
 			return false, err
 		}

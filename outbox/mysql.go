@@ -21,8 +21,8 @@ import (
 // convert strings to the session's character set, which a handler may have changed. Every such
 // value is a number or is encoded as base64 or hex, so none needs escaping.
 //
-// Queries that return one row may still have a LIMIT, which overrides the session's
-// sql_select_limit.
+// An explicit LIMIT overrides the session's sql_select_limit. Queries that return several rows need
+// one, while a single row is only affected if that setting is zero.
 type mySQL struct {
 	// schema is the quoted name of the database, followed by a dot.
 	schema string
@@ -109,22 +109,27 @@ func asMySQLTx(tx any) (*sql.Tx, error) {
 	return sqlTx, nil
 }
 
-// extraColumn holds SQL to append to an INSERT's column list and to each of its rows, including the
-// leading comma. The zero value adds nothing.
-// Only [vitess] needs such a column, for the shard key.
+// extraColumn is an additional column that has the same value in every row of an INSERT. The zero
+// value adds nothing. Only [vitess] needs one, for the shard key.
 type extraColumn struct {
-	nameSQL  string
+	name     string
 	valueSQL string
 }
 
 func (m mySQL) insertRows(ctx context.Context, tx *sql.Tx, envelopes [][]byte, extra extraColumn) error {
+	var columnSuffix, valueSuffix string
+	if extra.name != "" {
+		columnSuffix = ", " + extra.name
+		valueSuffix = ", " + extra.valueSQL
+	}
+
 	rows := make([]string, len(envelopes))
 	for i, envelope := range envelopes {
 		encoded := base64.StdEncoding.EncodeToString(envelope)
-		rows[i] = "(utc_timestamp(6), from_base64(_binary'" + encoded + "')" + extra.valueSQL + ")"
+		rows[i] = "(utc_timestamp(6), from_base64(_binary'" + encoded + "')" + valueSuffix + ")"
 	}
 
-	query := m.expand("insert into {table} (created_at, envelope%s) values %s", extra.nameSQL, strings.Join(rows, ", "))
+	query := m.expand("insert into {table} (created_at, envelope%s) values %s", columnSuffix, strings.Join(rows, ", "))
 	if len(query) > m.maxStatementBytes {
 		// The payload is base64-encoded in the envelope and again here, which nearly doubles its
 		// size.

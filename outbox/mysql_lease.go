@@ -9,7 +9,11 @@ import (
 // On MySQL, the lease is the only row in {table}_lease. Its message_id column identifies the
 // holder, by either a batch's first offset or an owner ID. Releasing the lease just makes it
 // expire.
+//
+// See [mySQL] for why values are formatted into the statements rather than bound.
 
+// takeBatch returns no messages if the lease is held. It needs a transaction, which keeps the
+// lease's row locked between the check and the update.
 func (m mySQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
 	const (
 		lockQuery = "select held_until <= utc_timestamp(6) from {table}_lease for update"
@@ -35,12 +39,12 @@ func (m mySQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, error
 	return m.load(ctx, q, offsets)
 }
 
-func (m mySQL) setLease(ctx context.Context, q querier, holder int64, ttl time.Duration) error {
+func (m mySQL) setLeaseExpiry(ctx context.Context, q querier, holder int64, ttl time.Duration) error {
 	const query = `update {table}_lease set held_until = utc_timestamp(6) + interval %d second where id = 1 and message_id = %d`
 	return execute(ctx, q, m.expand(query, int(ttl.Seconds()), holder))
 }
 
-func (m mySQL) holdLease(ctx context.Context, q querier, owner int64) (bool, error) {
+func (m mySQL) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (bool, error) {
 	const (
 		takeQuery = `update {table}_lease set held_until = utc_timestamp(6) + interval %[1]d second, message_id = %[2]d
 		where id = 1 and (message_id = %[2]d or utc_timestamp(6) >= held_until)`
@@ -51,11 +55,13 @@ func (m mySQL) holdLease(ctx context.Context, q querier, owner int64) (bool, err
 		return false, err
 	}
 
+	// Read the holder back, since RowsAffected may not count a renewal that leaves the row
+	// unchanged.
 	var hasLease bool
 	err := q.QueryRowContext(ctx, m.expand(checkQuery, owner)).Scan(&hasLease)
 	return hasLease, err
 }
 
 func (m mySQL) releaseLease(ctx context.Context, q querier, holder int64) error {
-	return m.setLease(ctx, q, holder, 0)
+	return m.setLeaseExpiry(ctx, q, holder, 0)
 }

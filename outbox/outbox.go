@@ -68,6 +68,7 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 		return nil, fmt.Errorf("outbox: New: %w: %w", idempotency.ErrSetup, err)
 	}
 
+	// A successful dry run has recorded the location, so the pointer isn't nil.
 	o.initialLocation = *o.location.Load()
 	return o, nil
 }
@@ -159,7 +160,8 @@ func detectDatabase(ctx context.Context, db *sql.DB) (tables.Dialect, error) {
 		return nil, err
 	}
 
-	// MySQL's and MariaDB's versions start with a digit, while PostgreSQL's starts with its name.
+	// MySQL's and MariaDB's versions start with a digit, while PostgreSQL's starts with its name,
+	// and letters sort after digits.
 	if version != "" && version[0] <= '9' {
 		return tables.MySQL{}, nil
 	}

@@ -36,7 +36,7 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 			next, err := p.takeBatch(ctx, conn)
 			require.NoError(t, err)
 			require.NotEmpty(t, next)
-			require.NoError(t, p.setLease(ctx, conn, first.Int64, leaseDuration))
+			require.NoError(t, p.setLeaseExpiry(ctx, conn, first.Int64, leaseDuration))
 			require.NoError(t, p.delete(ctx, conn, []rowID{next[0].rowID}))
 			return conn.QueryRowContext(ctx, count, read, schema).Scan(&read)
 		}))

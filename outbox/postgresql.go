@@ -42,8 +42,6 @@ const pgInspectQuery = `select current_database(), coalesce(max(atttypid::regtyp
 	from pg_attribute join pg_class c on c.oid = attrelid join pg_namespace n on n.oid = relnamespace
 	where nspname = (parse_ident($1))[1]::name and relname = (parse_ident($1))[2]::name`
 
-// These expressions aggregate over the table's columns in pg_attribute.
-
 func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
 	schema, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), cfg.schema, cfg.migrationSet)
 	if err != nil {
@@ -154,8 +152,9 @@ func (p postgreSQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
 		rowsIfMessages = 1
 		rowsIfStandby  = 2
 	)
-	const query = `select generate_series(1, case when pg_is_in_recovery() then 2
-	when (select "offset" from {table} order by "offset" limit 1) is not null then 1 else 0 end)`
+	query := fmt.Sprintf(`select generate_series(1, case when pg_is_in_recovery() then %d
+	when (select "offset" from {table} order by "offset" limit 1) is not null then %d else 0 end)`,
+		rowsIfStandby, rowsIfMessages)
 
 	rows, err := tables.Affected(conn.ExecContext(ctx, p.expand(query)))
 	if err != nil {
@@ -212,7 +211,7 @@ func (p postgreSQL) delete(ctx context.Context, q querier, published []rowID) er
 	// operator may have discarded it, which moves the lease to a later row. A ttl of zero releases
 	// it there.
 	if deleted < int64(len(published)) {
-		return p.setMovedLease(ctx, q, published[0].offset, 0)
+		return p.setMovedLeaseExpiry(ctx, q, published[0].offset, 0)
 	}
 	return nil
 }

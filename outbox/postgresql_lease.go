@@ -10,6 +10,14 @@ import (
 // whichever message was first when the lease was taken. A late commit can put another message in
 // front of that one, so the queries search the first maxBatchMessages rows for the lease.
 //
+// A [sequentialForwarder] finds its lease by the batch's first offset (takeBatch, setLeaseExpiry),
+// and a [keyedForwarder] by its owner ID (acquireOrRenewLease, releaseLease). The object's fields
+// are:
+//
+//   - leased_until: the expiry, in Unix seconds.
+//   - owner: the owner ID, if a keyedForwarder has the lease.
+//   - batch: the batch's first offset, if a discard has moved the lease to a later message.
+//
 // In a query, [postgreSQL.expand] replaces {newLease} and {isLeased} with these expressions.
 const (
 	// pgNewLease is the metadata for a lease that expires in $1 seconds.
@@ -28,26 +36,23 @@ const (
 	pgLockQuery    = "select pg_advisory_xact_lock(hashtextextended($1, 0))"
 )
 
-// pgTakeBatchQuery takes the lease for $1 seconds and returns a batch of up to $2 messages and $3
-// bytes, unless another instance has the lease. If several rows share the first offset, they all
-// get the lease, so "limit 1" is needed to keep the join from duplicating messages.
-const pgTakeBatchQuery = `with next as (` + pgBatchCandidates + `
-	), lease as (` + pgLeaseFirstCandidate + `
+// pgTakeBatchQuery takes the lease for $1 seconds (see [pgNewLease]) and returns a batch of up to
+// $2 messages and $3 bytes, unless another instance has the lease. If several rows share the first
+// offset, they all get the lease, so "limit 1" is needed to keep the join from duplicating
+// messages.
+//
+// If any row in next is already leased, HAVING leaves the subquery without a row, so nothing is
+// updated and the batch is empty.
+const pgTakeBatchQuery = `with next as (
+		select "offset", {stamp} as stamp, payload, {isLeased} as is_leased, sum({payloadSize}) over (order by "offset") as size
+		from (select * from {table} order by "offset" limit $2) first
+	), lease as (
+		update {table} set metadata = {newLease}
+		where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not {isLeased}
+		returning "offset"
 	)
 	select next."offset", next.stamp, next.payload from next, (select "offset" from lease limit 1) lease
 	where next.size <= $3 or next."offset" = lease."offset" order by next."offset"`
-
-// pgBatchCandidates selects the first $2 messages, with a running total of their sizes.
-const pgBatchCandidates = `
-		select "offset", {stamp} as stamp, payload, {isLeased} as is_leased, sum({payloadSize}) over (order by "offset") as size
-		from (select * from {table} order by "offset" limit $2) first`
-
-// pgLeaseFirstCandidate puts the lease on the first candidate. If any candidate is already leased,
-// HAVING leaves the subquery without a row, so nothing is updated and the batch is empty.
-const pgLeaseFirstCandidate = `
-		update {table} set metadata = {newLease}
-		where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not {isLeased}
-		returning "offset"`
 
 func pgTakeBatchArgs() []any {
 	return []any{leaseDuration.Seconds(), maxBatchMessages, maxBatchBytes}
@@ -65,7 +70,7 @@ func (p postgreSQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, 
 	return queryMessages(ctx, q, p.expand(pgTakeBatchQuery), pgTakeBatchArgs()...)
 }
 
-func (p postgreSQL) setLease(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
+func (p postgreSQL) setLeaseExpiry(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
 	const query = `update {table} set metadata = {newLease} where "offset" = $2`
 
 	rowExists, err := execAffected(ctx, q, p.expand(query), ttl.Seconds(), firstOffset)
@@ -73,14 +78,14 @@ func (p postgreSQL) setLease(ctx context.Context, q querier, firstOffset int64, 
 		return err
 	}
 	if !rowExists {
-		return p.setMovedLease(ctx, q, firstOffset, ttl)
+		return p.setMovedLeaseExpiry(ctx, q, firstOffset, ttl)
 	}
 	return nil
 }
 
-// setMovedLease is setLease for a batch whose first message an operator has discarded. Discarding
-// moves the lease to a later message and records the original offset under "batch".
-func (p postgreSQL) setMovedLease(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
+// setMovedLeaseExpiry is setLeaseExpiry for a batch whose first message an operator has discarded.
+// Discarding moves the lease to a later message and records the original offset under "batch".
+func (p postgreSQL) setMovedLeaseExpiry(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
 	const query = `update {table} set metadata = (metadata::jsonb || {newLease}::jsonb)::json
 	where "offset" = any (array(select "offset" from {table} order by "offset" limit $2)) and metadata ->> 'batch' = $3`
 
@@ -88,9 +93,9 @@ func (p postgreSQL) setMovedLease(ctx context.Context, q querier, firstOffset in
 	return err
 }
 
-// holdLease puts the lease on the first message, where takeBatch will see it. Messages that used to
-// be first keep their copy of the lease until it's released or they're deleted.
-func (p postgreSQL) holdLease(ctx context.Context, q querier, owner int64) (bool, error) {
+// acquireOrRenewLease puts the lease on the first message, where takeBatch will see it. Messages
+// that used to be first keep their copy of the lease until it's released or they're deleted.
+func (p postgreSQL) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (bool, error) {
 	// The query updates nothing if any of the first $2 messages is leased to someone other than $3.
 	const query = `with next as (select "offset", metadata from {table} order by "offset" limit $2)
 	update {table} set metadata = ({newLease}::jsonb || jsonb_build_object('owner', $3::text))::json

@@ -43,12 +43,12 @@ func (p postgreSQLUnleased) takeBatch(ctx context.Context, q querier) ([]storedM
 	return p.load(ctx, q, offsets)
 }
 
-func (postgreSQLUnleased) setLease(context.Context, querier, int64, time.Duration) error {
+func (postgreSQLUnleased) setLeaseExpiry(context.Context, querier, int64, time.Duration) error {
 	return nil
 }
 
-// holdLease succeeds for any owner, as long as the table isn't empty.
-func (p postgreSQLUnleased) holdLease(ctx context.Context, q querier, _ int64) (bool, error) {
+// acquireOrRenewLease succeeds for any owner, as long as the table isn't empty.
+func (p postgreSQLUnleased) acquireOrRenewLease(ctx context.Context, q querier, _ int64) (bool, error) {
 	return execAffected(ctx, q, p.expand(pgLockFirstRowQuery))
 }
 

@@ -128,7 +128,8 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 //     transaction and forwarded after the commit. Publish returns an error if the insert fails or
 //     the transaction has already ended.
 //   - Any other message is sent immediately, possibly ahead of stored ones. That includes messages
-//     a handler returns, dead letters, and messages published from [idempotency.AfterCommit].
+//     a handler returns and messages published from [idempotency.AfterCommit].
+//   - A dead letter is also sent immediately, unless its context still has a usable transaction.
 //
 // A CQRS bus sets the message's context for you. If you build a message yourself, pass the
 // handler's context to SetContext, or the message will go out before the commit and stay published
@@ -153,18 +154,13 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	// from happening silently.
 	ctx := handlertx.OutsideSavepoints(transactional[0].Context())
 
+	// A PoisonQueue publishes one message at a time, so it's enough to check the first.
 	if isDeadLetterAfterHandler(ctx, transactional[0]) {
-		// Don't report a failure to the middleware, since there's no attempt left to roll back.
-		err := p.outbox.store(ctx, innermostTx, topic, transactional)
-		if err != nil {
-			// The leftover transaction is unusable, but the dead letter still has to go out.
-			return p.broker.Publish(topic, messages...)
-		}
-	} else {
-		err := p.outbox.storeAndReport(ctx, innermostTx, topic, transactional)
-		if err != nil {
-			return err
-		}
+		return p.publishDeadLetter(ctx, topic, messages, transactional, direct)
+	}
+
+	if err := p.outbox.storeAndReport(ctx, innermostTx, topic, transactional); err != nil {
+		return err
 	}
 	p.logIfIdle()
 
@@ -218,6 +214,21 @@ func splitByTransaction(messages []*message.Message) (transactional, direct []*m
 func isDeadLetterAfterHandler(ctx context.Context, msg *message.Message) bool {
 	//nolint:contextcheck // IsDeadLetter uses the message's own context.
 	return compat.IsDeadLetter(msg) && !handlerctx.From(ctx).IsRunning()
+}
+
+// publishDeadLetter is like Publish, but sends all the messages to the broker if the transactional
+// ones can't be stored.
+func (p *Publisher) publishDeadLetter(
+	ctx context.Context, topic string, all, transactional, direct []*message.Message,
+) error {
+	// Don't report a failure to the middleware, since there's no attempt left to roll back.
+	if err := p.outbox.store(ctx, innermostTx, topic, transactional); err != nil {
+		// The leftover transaction is unusable, but the dead letter still has to go out.
+		return p.broker.Publish(topic, all...)
+	}
+	p.logIfIdle()
+
+	return p.publishDirectly(topic, direct)
 }
 
 // publishDirectly sends messages to the broker, bypassing the outbox.

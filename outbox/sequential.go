@@ -118,34 +118,33 @@ func (f *sequentialForwarder) takeBatchIfNeeded(ctx context.Context, q querier) 
 		return nil, err
 	}
 
-	shouldStandBy := f.hasProgressed(first) && f.isPublisherUnhealthy()
-	f.recordProgress(first)
-	if shouldStandBy || f.tableState == tableEmpty || f.isDrained() {
+	hasProgressed := f.recordProgress(first)
+	shouldStandBy := hasProgressed && f.isPublisherUnhealthy()
+	isEmpty := !first.Valid
+	if shouldStandBy || isEmpty || f.isDrained() {
 		return nil, nil
 	}
 
 	return f.outbox.dialect.takeBatch(ctx, q)
 }
 
-// recordProgress records the table's first offset, and logs if a failed message has left the table.
-func (f *sequentialForwarder) recordProgress(first sql.NullInt64) {
+// recordProgress records the table's first offset, and reports whether it has changed. If a failed
+// message has left the table, it also resolves the broker failure and logs that.
+func (f *sequentialForwarder) recordProgress(first sql.NullInt64) bool {
 	isFailedMessageGone := !first.Valid || first.Int64 > f.failedOffset
 	if isFailedMessageGone {
 		f.brokerFailures.resolve()
 	}
 
+	hasProgressed := first.Int64 != f.firstOffset
 	wasBlocked := f.lastPublishErr != nil && f.firstOffset == f.failedOffset
-	if f.hasProgressed(first) && wasBlocked {
+	if hasProgressed && wasBlocked {
 		f.logger.Info("idempotency: outbox stands by while other instances publish, or for a second after a discard",
 			watermill.LogFields{"table": f.outbox.table, "failure": f.lastPublishErr})
 	}
 
 	f.recordFirstOffset(first)
-}
-
-// hasProgressed reports whether the table's first offset differs from the one last recorded.
-func (f *sequentialForwarder) hasProgressed(first sql.NullInt64) bool {
-	return first.Int64 != f.firstOffset
+	return hasProgressed
 }
 
 func (f *sequentialForwarder) isPublisherUnhealthy() bool {

@@ -111,7 +111,7 @@ func (f *sequentialForwarder) publishMessage(ctx context.Context, lease *batchLe
 func (f *sequentialForwarder) renewOrRelease(ctx context.Context, lease *batchLease, renewals int) {
 	switch {
 	case renewals < maxRenewals:
-		f.setLease(ctx, lease, leaseDuration)
+		f.setLeaseExpiry(ctx, lease, leaseDuration)
 	case renewals == maxRenewals:
 		f.releaseBatch(ctx, lease)
 	}
@@ -149,7 +149,7 @@ func (f *sequentialForwarder) releaseBatch(ctx context.Context, lease *batchLeas
 		// Deleting the batch's first message also releases the lease.
 		f.deletePublished(ctx, lease.published)
 	} else if !lease.isReleased {
-		f.setLease(ctx, lease, 0)
+		f.setLeaseExpiry(ctx, lease, 0)
 	}
 
 	lease.published = nil
@@ -174,14 +174,14 @@ func (f *sequentialForwarder) deletePublished(ctx context.Context, published []r
 	}
 }
 
-// setLease makes the lease expire after ttl, even if ctx has been canceled.
-func (f *sequentialForwarder) setLease(ctx context.Context, lease *batchLease, ttl time.Duration) {
+// setLeaseExpiry makes the lease expire after ttl, even if ctx has been canceled.
+func (f *sequentialForwarder) setLeaseExpiry(ctx context.Context, lease *batchLease, ttl time.Duration) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewalInterval)
 	defer cancel()
 
 	// If this fails, the lease keeps its old expiry. At worst, another instance publishes the same
 	// messages.
 	_ = f.outbox.transact(ctx, func(conn *sql.Conn) error {
-		return f.outbox.dialect.setLease(ctx, conn, lease.firstOffset, ttl)
+		return f.outbox.dialect.setLeaseExpiry(ctx, conn, lease.firstOffset, ttl)
 	})
 }

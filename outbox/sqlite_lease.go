@@ -10,10 +10,25 @@ import (
 // On SQLite, the lease is a row in {table}_lease, whose holder is either a batch's first offset or
 // an owner ID. Releasing the lease deletes the row, so an expired row means that its holder hasn't
 // finished.
+//
+// A [sequentialForwarder] uses takeBatch and setLeaseExpiry, where a ttl of zero releases the
+// lease. A [keyedForwarder] uses acquireOrRenewLease and releaseLease.
+
+// leaseState says whether another holder has the lease.
+type leaseState int
+
+const (
+	leaseFree leaseState = iota
+	leaseHeld
+	leaseExpired
+)
 
 func (s *sqlite) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
-	isAvailable, err := s.canTakeLease(ctx, q, noOwner)
-	if err != nil || !isAvailable {
+	state, err := s.readLease(ctx, q, noOwner)
+	if err != nil || state == leaseHeld {
+		return nil, err
+	}
+	if err := s.requireWriteLock(q, state); err != nil {
 		return nil, err
 	}
 
@@ -28,7 +43,7 @@ func (s *sqlite) takeBatch(ctx context.Context, q querier) ([]storedMessage, err
 	return s.load(ctx, q, offsets)
 }
 
-func (s *sqlite) setLease(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
+func (s *sqlite) setLeaseExpiry(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
 	if ttl == 0 {
 		return s.releaseLease(ctx, q, firstOffset)
 	}
@@ -37,9 +52,12 @@ func (s *sqlite) setLease(ctx context.Context, q querier, firstOffset int64, ttl
 	return s.execWrite(ctx, q, query, int(ttl.Seconds()), firstOffset)
 }
 
-func (s *sqlite) holdLease(ctx context.Context, q querier, owner int64) (bool, error) {
-	isAvailable, err := s.canTakeLease(ctx, q, owner)
-	if err != nil || !isAvailable {
+func (s *sqlite) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (bool, error) {
+	state, err := s.readLease(ctx, q, owner)
+	if err != nil || state == leaseHeld {
+		return false, err
+	}
+	if err := s.requireWriteLock(q, state); err != nil {
 		return false, err
 	}
 
@@ -53,30 +71,38 @@ func (s *sqlite) releaseLease(ctx context.Context, q querier, holder int64) erro
 	return s.execWrite(ctx, q, "delete from {table}_lease where holder = ?", holder)
 }
 
-// canTakeLease reports whether nobody other than owner has the lease. If that's so but q lacks the
-// write lock, it returns an error that makes [sqlite.transact] start over with the lock. An
-// instance that's standing by therefore never does more than read.
-func (s *sqlite) canTakeLease(ctx context.Context, q querier, owner int64) (bool, error) {
+// readLease returns the lease's state, treating owner's own lease as free. It needs no write lock,
+// so an instance that's standing by never does more than read.
+func (s *sqlite) readLease(ctx context.Context, q querier, owner int64) (leaseState, error) {
 	const query = "select max(held_until > {time 0}) from {table}_lease where holder <> ?"
 
 	// The result is NULL if there's no other holder, and false if that holder's lease has expired.
 	var isHeldByOther sql.NullBool
 	if err := s.queryRow(ctx, q, query, owner).Scan(&isHeldByOther); err != nil {
-		return false, err
+		return 0, err
 	}
 
-	isActive := isHeldByOther.Valid && isHeldByOther.Bool
-	isExpired := isHeldByOther.Valid && !isHeldByOther.Bool
-
 	switch {
-	case isActive:
-		return false, nil
-	case s.hasWriteLock(q):
-		return true, nil
-	case isExpired:
-		return false, errNeedsLockForTakeover
+	case !isHeldByOther.Valid:
+		return leaseFree, nil
+	case isHeldByOther.Bool:
+		return leaseHeld, nil
 	default:
-		return false, errNeedsLock
+		return leaseExpired, nil
+	}
+}
+
+// requireWriteLock returns an error that makes [sqlite.transact] start over with the write lock,
+// unless q already has it. An expired lease has its own error because its holder may only be
+// waiting for that lock; see [takeoverDelay].
+func (s *sqlite) requireWriteLock(q querier, state leaseState) error {
+	switch {
+	case s.hasWriteLock(q):
+		return nil
+	case state == leaseExpired:
+		return errNeedsLockForTakeover
+	default:
+		return errNeedsLock
 	}
 }
 

@@ -46,9 +46,9 @@ func detectVitess(ctx context.Context, db *sql.DB, m mySQL) (vitess, bool, error
 	return vitess{mySQL: m, session: session, isSharded: isSharded}, true, nil
 }
 
-// isKeyspaceSharded reports whether a keyspace is sharded. schema is its quoted name, followed by a
-// dot.
-func isKeyspaceSharded(ctx context.Context, db *sql.DB, schema string) (bool, error) {
+// isKeyspaceSharded reports whether a keyspace is sharded. tablePrefix is its quoted name, followed
+// by a dot.
+func isKeyspaceSharded(ctx context.Context, db *sql.DB, tablePrefix string) (bool, error) {
 	type keyspace struct {
 		name      string
 		isSharded bool
@@ -64,7 +64,7 @@ func isKeyspaceSharded(ctx context.Context, db *sql.DB, schema string) (bool, er
 	}
 
 	for _, k := range keyspaces {
-		if k.isSharded && "`"+k.name+"`." == schema {
+		if k.isSharded && "`"+k.name+"`." == tablePrefix {
 			return true, nil
 		}
 	}
@@ -102,7 +102,7 @@ func (v vitess) shardKeyColumn(ctx context.Context) (extraColumn, error) {
 			"%w: the message has no shard key; use sqlstore.WithShardKey, or OnShard outside of handlers",
 			idempotency.ErrSetup)
 	}
-	return extraColumn{nameSQL: ", shard_key", valueSQL: fmt.Sprintf(", x'%x'", key)}, nil
+	return extraColumn{name: "shard_key", valueSQL: fmt.Sprintf("x'%x'", key)}, nil
 }
 
 // locate always returns the zero location, because each shard has its own server.
@@ -186,11 +186,13 @@ func (v vitess) load(ctx context.Context, q querier, offsets []int64) ([]storedM
 func (v vitess) delete(ctx context.Context, q querier, published []rowID) error {
 	// The index hint prevents a table scan, which would wait for handlers that haven't committed
 	// yet.
-	const query = `delete /*+ index(%s primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from {table} where id in (%s) and %s in (%s)`
+	const query = `delete /*+ index(%s primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from {table} where %s`
 
 	unqualifiedTable := strings.TrimPrefix(v.table, v.schema)
 	offsets, stamps := joinRowIDs(published)
-	if err := execute(ctx, q, v.expand(query, unqualifiedTable, offsets, outboxes.MySQLStamp, stamps)); err != nil {
+	isPublished := fmt.Sprintf("id in (%s) and %s in (%s)", offsets, outboxes.MySQLStamp, stamps)
+
+	if err := execute(ctx, q, v.expand(query, unqualifiedTable, isPublished)); err != nil {
 		return err
 	}
 
