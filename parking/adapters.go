@@ -17,6 +17,8 @@ import (
 // the adapter it uses.
 
 // These constants mirror the values of watermill-kafka's context keys, whose type is unexported.
+// TestParkingTakesKeysAndContextFromTheSubscriber in integration/kafka checks all four against
+// v3.0.6.
 const (
 	kafkaPartition = iota + 1
 	kafkaOffset

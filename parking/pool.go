@@ -224,55 +224,65 @@ func (l *poolLimiter) grantLocked() {
 			share.granted <- struct{}{}
 		}
 
-		// A worker that neither has a connection nor is waiting for one is between two events.
-		share.reserved = 0
-		if time.Since(share.releasedAt) < reservationPeriod {
-			activeWorkers := min(share.workers-share.waiting, l.size)
-			share.reserved = max(activeWorkers-share.inUse, 0)
-		}
+		// A reservation only holds against heavier users. They come later in this loop, so they see
+		// the new value.
+		share.reserved = l.reservationLocked(share)
 	}
+}
+
+// reservationLocked returns the number of connections to keep free for share.
+func (l *poolLimiter) reservationLocked(share *poolShare) int {
+	if time.Since(share.releasedAt) >= reservationPeriod {
+		return 0
+	}
+
+	// A worker that neither has a connection nor is waiting for one is between two events.
+	activeWorkers := min(share.workers-share.waiting, l.size)
+	return max(activeWorkers-share.inUse, 0)
 }
 
 // canGrantLocked reports whether share may have another connection.
 func (l *poolLimiter) canGrantLocked(share *poolShare) bool {
-	var wholePool *capacity
-	if !l.hasRoomLocked(share, l.size, wholePool) {
+	if !share.hasRoomLocked(l.shares, l.size) {
 		return false
 	}
 
 	// Slow retries could also take every permit of a subscriber that several handlers share, so
 	// apply the same rules among those handlers.
 	scope := share.capacityShare.capacity
-	return l.hasRoomLocked(share, scope.concurrency(), scope)
+	var peers []*poolShare
+	for _, other := range l.shares {
+		if other.capacityShare.capacity == scope {
+			peers = append(peers, other)
+		}
+	}
+	return share.hasRoomLocked(peers, scope.concurrency())
 }
 
-// hasRoomLocked reports whether share may start another retry, given that at most limit retries may
-// run at once. The limit applies to the shares whose capacity is scope, or to all shares if
-// scope is nil.
-func (l *poolLimiter) hasRoomLocked(share *poolShare, limit int, scope *capacity) bool {
+// hasRoomLocked reports whether s may start another retry, given that shares, which include s, may
+// run at most limit retries between them.
+func (s *poolShare) hasRoomLocked(shares []*poolShare, limit int) bool {
 	free := limit
-	reservedByOthers := 0
-	minFree := 0
-
-	for _, other := range l.shares {
-		if scope != nil && other.capacityShare.capacity != scope {
-			continue
-		}
-
+	reservedByLighterUsers := 0
+	for _, other := range shares {
 		free -= other.inUse
-
-		// A reservation only holds against heavier users.
-		if other.usage < share.usage {
-			reservedByOthers += other.reserved
-		}
-
-		// A running retry can't be interrupted. So a handler that already has a connection doesn't
-		// get the last one while another handler may need its first.
-		mayNeedFirst := other.inUse == 0 && other.hasEvents
-		if share.inUse > 0 && mayNeedFirst {
-			minFree = 1
+		if other.usage < s.usage {
+			reservedByLighterUsers += other.reserved
 		}
 	}
 
-	return free > reservedByOthers && free > minFree
+	if free == 1 && s.mustLeaveLastLocked(shares) {
+		return false
+	}
+	return free > reservedByLighterUsers
+}
+
+// mustLeaveLastLocked reports whether s has to leave the last free connection to another share. A
+// running retry can't be interrupted, so a handler that already has a connection doesn't get the
+// last one while another handler may need its first.
+func (s *poolShare) mustLeaveLastLocked(shares []*poolShare) bool {
+	mayNeedFirst := func(other *poolShare) bool {
+		return other.inUse == 0 && other.hasEvents
+	}
+	return s.inUse > 0 && slices.ContainsFunc(shares, mayNeedFirst)
 }

@@ -28,12 +28,12 @@ const (
 //
 // A prober is only used by its [scheduler]'s goroutine.
 type prober struct {
-	// state is the state of the events to probe, which is Unavailable when probing for the end of
-	// an outage, and Retrying when probing for a fix in a new release.
-	state parked.State
+	// eventState is the state of the events to probe, which is Unavailable when probing for the end
+	// of an outage, and Retrying when probing for a fix in a new release.
+	eventState parked.State
 
-	// cutoff restricts a prober of Retrying events to those that last failed before this time.
-	cutoff time.Time
+	// lease leases up to limit events from the error group that follows afterGroup.
+	lease func(ctx context.Context, afterGroup string, limit int) ([]parked.Leased, error)
 
 	// afterGroup is a cursor over the error groups. The next probe comes from the group that
 	// follows it.
@@ -66,12 +66,12 @@ type probeResult struct {
 	parkedAs parked.State
 }
 
-// lease leases up to limit events from the next error group.
-func (p *prober) lease(ctx context.Context, sub *subscription, limit int) ([]parked.Leased, error) {
-	if p.state == parked.Unavailable {
-		return sub.table.Probe(ctx, sub.name, p.afterGroup, limit, leaseDuration)
+// newOutageProber returns a prober that finds out whether an unavailable service has recovered.
+func newOutageProber(sub *subscription) *prober {
+	lease := func(ctx context.Context, afterGroup string, limit int) ([]parked.Leased, error) {
+		return sub.table.Probe(ctx, sub.name, afterGroup, limit, leaseDuration)
 	}
-	return sub.table.ProbeRetrying(ctx, sub.name, p.afterGroup, limit, time.Since(p.cutoff), leaseDuration)
+	return &prober{eventState: parked.Unavailable, lease: lease}
 }
 
 // allowOne makes sure that the budget covers one probe, unless a recent probe is still running or
@@ -82,17 +82,6 @@ func (p *prober) allowOne() {
 
 	if isIdle || isOverdue {
 		p.budget = max(p.budget, 1)
-	}
-}
-
-// allowOneUntilExhausted is like allowOne, but for a prober with a cutoff. No more events can fail
-// before the cutoff, so once the prober has run out, polls don't revive it.
-func (p *prober) allowOneUntilExhausted(backlog parked.Backlog) {
-	if !backlog.HasRetrying {
-		p.isExhausted = true
-	}
-	if !p.isExhausted {
-		p.allowOne()
 	}
 }
 
@@ -132,8 +121,35 @@ func (p *prober) markExhausted() {
 	p.isExhausted = true
 }
 
+// deployProber is a [prober] that finds out whether a new release has fixed failed events.
+type deployProber struct {
+	prober
+
+	// cutoff restricts the probes to events that last failed before this time.
+	cutoff time.Time
+}
+
+func newDeployProber(sub *subscription) *deployProber {
+	p := &deployProber{prober: prober{eventState: parked.Retrying}, cutoff: time.Now()}
+	p.lease = func(ctx context.Context, afterGroup string, limit int) ([]parked.Leased, error) {
+		return sub.table.ProbeRetrying(ctx, sub.name, afterGroup, limit, time.Since(p.cutoff), leaseDuration)
+	}
+	return p
+}
+
+// allowOne allows a probe if any events are left. No more events can fail
+// before the cutoff, so once the prober has run out, polls don't revive it.
+func (p *deployProber) allowOne(backlog parked.Backlog) {
+	if !backlog.HasRetrying {
+		p.isExhausted = true
+	}
+	if !p.isExhausted {
+		p.prober.allowOne()
+	}
+}
+
 // restart moves the cutoff to now, which gives every event that has failed so far one more probe.
-func (p *prober) restart() {
+func (p *deployProber) restart() {
 	p.cutoff = time.Now()
 	p.isExhausted = false
 }
@@ -150,7 +166,7 @@ func (s *scheduler) startProbes(ctx context.Context, p *prober) {
 			return
 		}
 
-		events, err := p.lease(queryCtx, s.sub, limit)
+		events, err := p.lease(queryCtx, p.afterGroup, limit)
 		if err != nil {
 			p.postpone()
 			s.sub.log.tableError(ctx, err)
@@ -189,7 +205,7 @@ func (s *scheduler) startProbe(ctx context.Context, p *prober, leased *parked.Le
 func (s *scheduler) finishProbe(leased *parked.Leased, result *probeResult) {
 	p := result.prober
 
-	isStillFailing := result.parkedAs == p.state || result.parkedAs == parked.Unavailable
+	isStillFailing := result.parkedAs == p.eventState || result.parkedAs == parked.Unavailable
 	if !isStillFailing {
 		p.recordSuccess(result.afterGroup)
 		return

@@ -57,6 +57,7 @@ type retryResult struct {
 // outcome in the table.
 func (s *subscription) retry(ctx context.Context, leased *parked.Leased, mode retryMode) retryResult {
 	hooks := s.newRetryHooks(leased, mode)
+	leased.IsCorrected = hooks.notes.Correction != nil
 
 	// graceCtx outlives ctx for a while, so that a retry that ends during a shutdown is still
 	// saved. Otherwise, its ordering key would be blocked until the lease expired.
@@ -85,8 +86,8 @@ func (s *subscription) retry(ctx context.Context, leased *parked.Leased, mode re
 	return retryResult{parkedAs: hooks.currentStatus().parkedAs, next: next}
 }
 
-// newRetryHooks returns the hooks for a retry. It decodes the event's notes, and sets
-// leased.IsCorrected from them.
+// newRetryHooks returns the hooks for a retry, with the notes that were stored along with the
+// event.
 func (s *subscription) newRetryHooks(leased *parked.Leased, mode retryMode) *messageHooks {
 	hooks := newMessageHooks(s, leased.Event)
 	hooks.retry = leased
@@ -97,7 +98,6 @@ func (s *subscription) newRetryHooks(leased *parked.Leased, mode retryMode) *mes
 			s.log.throttledError("parking: cannot read the stored context of an event; retrying without it", err)
 		}
 	}
-	leased.IsCorrected = hooks.notes.Correction != nil
 
 	return hooks
 }
@@ -108,8 +108,9 @@ func isCrashLooping(leased *parked.Leased) bool {
 	return leased.Abandoned >= maxAbandonedLeases
 }
 
-// deliver hands the event to the router, and renews its lease until the router is done with it or
-// graceCtx is canceled. It reports whether the message was acked.
+// deliver hands the event to the router, and waits until the router is done with it or graceCtx is
+// canceled. Meanwhile, it renews the lease unless ctx has been canceled. It reports whether the
+// message was acked.
 func (s *subscription) deliver(ctx, graceCtx context.Context, hooks *messageHooks) bool {
 	if ctx.Err() != nil {
 		return false

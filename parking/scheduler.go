@@ -47,11 +47,11 @@ type scheduler struct {
 	hadEvents bool
 
 	// outageProber finds out whether an unavailable service has recovered.
-	outageProber prober
+	outageProber *prober
 
 	// deployProber finds out whether a new release has fixed the events that failed before it
 	// started.
-	deployProber prober
+	deployProber *deployProber
 }
 
 // workerResult tells the scheduler that a worker has finished.
@@ -64,16 +64,14 @@ type workerResult struct {
 }
 
 func newScheduler(sub *subscription) *scheduler {
-	s := &scheduler{
+	return &scheduler{
 		sub:                 sub,
 		backlogs:            make(chan parked.Backlog, 1),
 		maintenanceRequests: make(chan struct{}, 1),
 		results:             make(chan workerResult),
-		outageProber:        prober{state: parked.Unavailable},
-		deployProber:        prober{state: parked.Retrying},
+		outageProber:        newOutageProber(sub),
+		deployProber:        newDeployProber(sub),
 	}
-	s.deployProber.restart()
-	return s
 }
 
 // run schedules retries until ctx is canceled, and then waits for the workers to finish.
@@ -86,8 +84,8 @@ func (s *scheduler) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		mayBeDue := s.waitForWork(ctx, rolloutEnded)
 
-		s.startProbes(ctx, &s.outageProber)
-		s.startProbes(ctx, &s.deployProber)
+		s.startProbes(ctx, s.outageProber)
+		s.startProbes(ctx, &s.deployProber.prober)
 		if mayBeDue {
 			s.startDueRetries(ctx)
 		}
@@ -144,7 +142,7 @@ func (s *scheduler) handleBacklog(backlog parked.Backlog) {
 		s.sub.pacer.reset()
 	}
 
-	s.deployProber.allowOneUntilExhausted(backlog)
+	s.deployProber.allowOne(backlog)
 }
 
 func (s *scheduler) handleResult(result workerResult) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
@@ -19,18 +18,20 @@ import (
 // subscriber adds parking to the broker's subscriber for one handler. It validates the setup, and
 // leaves the rest to a [subscription].
 type subscriber struct {
-	// This marker keeps outer wrappers from inspecting inner, which Subscribe does itself. It must
-	// be the first field.
+	// This marker keeps [compat.KeepsEvents] and [compat.SettingsOf] from inspecting inner on
+	// behalf of outer wrappers. Subscribe checks inner itself.
 	_ compat.Boundary
 
 	// name is the name that the handler's events are parked under.
 	name string
 
-	// inner is the broker's subscriber.
+	// inner is the broker's subscriber. It isn't in an embedded [delegate], where
+	// [compat.SubscriberFields] wouldn't find it.
 	inner message.Subscriber
 
 	// tag is set if name is the handler's subscriber ID, and zero for a Lot's subscriber. Install
-	// finds it by reflection.
+	// finds it by type through [compat.SubscriberFields], since a user's wrapper would hide a
+	// method.
 	tag parked.Tag
 
 	// openBackend is called by Subscribe, since the middleware's store isn't known any earlier.
@@ -55,30 +56,19 @@ func (s *subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	return s.startSubscription(ctx, b, topic)
 }
 
-// SubscribeInitialize implements [message.SubscribeInitializer]. It does nothing if the broker's
-// subscriber doesn't implement that interface.
+// SubscribeInitialize implements [message.SubscribeInitializer].
 func (s *subscriber) SubscribeInitialize(topic string) error {
-	if initializer, ok := s.inner.(message.SubscribeInitializer); ok {
-		return initializer.SubscribeInitialize(topic)
-	}
-	return nil
+	return delegate{inner: s.inner}.SubscribeInitialize(topic)
 }
 
 // Close implements [message.Subscriber].
 func (s *subscriber) Close() error {
-	if s.inner == nil {
-		return nil
-	}
-	return s.inner.Close()
+	return delegate{inner: s.inner}.Close()
 }
 
-// String returns the name that the router would give the broker's subscriber, so that enabling
-// parking doesn't change the labels of Watermill's metrics.
+// String implements [fmt.Stringer].
 func (s *subscriber) String() string {
-	if stringer, ok := s.inner.(fmt.Stringer); ok {
-		return stringer.String()
-	}
-	return strings.TrimPrefix(fmt.Sprintf("%T", s.inner), "*")
+	return delegate{inner: s.inner}.String()
 }
 
 // validate checks the arguments that the subscriber was created with.

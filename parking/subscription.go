@@ -15,8 +15,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// firstHeartbeatTimeout limits how long a busy table can delay a handler's startup.
-const firstHeartbeatTimeout = defaultPollInterval
+// startupMaintenanceTimeout limits how long a busy table can delay a handler's startup.
+const startupMaintenanceTimeout = defaultPollInterval
 
 // emptyKeyPlaceholder is stored instead of an empty ordering key, which the table would take to
 // mean that order doesn't matter.
@@ -76,25 +76,14 @@ func newSubscription(b *backend, s *subscriber, topic string, pauseSwitch *pause
 
 // subscribe subscribes to the broker and returns its messages.
 func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) (<-chan *message.Message, error) {
-	// The parallel subscribers in kafkamessage and amqpmessage announce their concurrency limit
-	// during Subscribe. Watermill's interface has no way to return it, so they look for a callback
-	// in the context.
-	announce := s.newCapacityCallback()
-	subscribeCtx := context.WithValue(ctx, contract.CapacityKey{}, announce)
-	received, err := pause.Subscribe(subscribeCtx, inner, s.topic)
-
-	// If the subscriber announced nothing, fall back to a capacity that's learned from its
-	// messages. Do so even after an error, so that a late announcement can't join a capacity that
-	// nobody would leave.
-	announce(nil, 0)
-
+	received, share, err := subscribeWithCapacity(ctx, inner, s.topic)
 	if err != nil {
-		s.capacityShare.leave()
 		return nil, err
 	}
+	s.capacityShare = share
 
 	s.log.Debug("parking: subscribed; events stay in order only if all instances of the handler use parking", nil)
-	s.writeFirstHeartbeat(ctx)
+	s.maintainAtStartup(ctx)
 	return received, nil
 }
 
@@ -134,24 +123,47 @@ func (s *subscription) forward(msg *message.Message) *messageHooks {
 	return hooks
 }
 
-// newCapacityCallback returns the function that sets s.capacityShare. Only its first call counts,
-// because the outermost subscriber may subscribe several times to an inner one that announces a
-// limit of its own.
-func (s *subscription) newCapacityCallback() contract.CapacityFunc {
+// subscribeWithCapacity subscribes to inner and joins its [capacity]. The caller must leave the
+// share when the subscription ends.
+//
+// The parallel subscribers in kafkamessage and amqpmessage announce their concurrency limit during
+// Subscribe. Watermill's interface has no way to return it, so they look for a callback in the
+// context.
+func subscribeWithCapacity(
+	ctx context.Context, inner message.Subscriber, topic string,
+) (<-chan *message.Message, *capacityShare, error) {
+	// Only the first announcement counts, because the outermost subscriber may subscribe several
+	// times to an inner one that announces a limit of its own.
 	var once sync.Once
-
-	return func(owner message.Subscriber, concurrency int) {
+	var share *capacityShare
+	announce := contract.CapacityFunc(func(owner message.Subscriber, concurrency int) {
 		once.Do(func() {
-			s.capacityShare = joinCapacity(owner, concurrency)
+			share = joinCapacity(owner, concurrency)
 		})
+	})
+
+	ctx = context.WithValue(ctx, contract.CapacityKey{}, announce)
+	received, err := pause.Subscribe(ctx, inner, topic)
+
+	// If the subscriber announced nothing, fall back to a capacity that's learned from its
+	// messages. Do so even after an error, so that a late announcement can't join a capacity that
+	// nobody would leave.
+	once.Do(func() {
+		share = joinCapacity(nil, 0)
+	})
+
+	if err != nil {
+		share.leave()
+		return nil, nil, err
 	}
+	return received, share, nil
 }
 
-// writeFirstHeartbeat records in the table that the handler is running. A router subscribes its
-// handlers one after another, so doing this synchronously takes only one connection for all of
-// them. If the table is busy, the poller writes the heartbeat later.
-func (s *subscription) writeFirstHeartbeat(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, firstHeartbeatTimeout)
+// maintainAtStartup writes the handler's first heartbeat and repairs its blocked ordering keys. A
+// router subscribes its handlers one after another, so doing this synchronously takes only one
+// connection for all of them. If the table is busy, the poller writes the heartbeat later.
+func (s *subscription) maintainAtStartup(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, startupMaintenanceTimeout)
 	defer cancel()
 
 	if err := s.table.Maintain(ctx, s.name); err != nil {

@@ -7,6 +7,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/settings"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
@@ -36,21 +37,23 @@ import (
 //
 // [parking reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/parking.md
 func Wrap(sub message.Subscriber, opts ...Option) message.Subscriber {
-	return &wrapped{subscriber: subscriber{inner: sub}, opts: opts}
+	return &wrapped{delegate: delegate{inner: sub}, opts: opts}
 }
 
 // wrapped is the subscriber that [Wrap] returns. Several handlers can share it, so it has no name
-// of its own, and creates a named [subscriber] for each handler that subscribes. The embedded
-// subscriber only provides the methods other than Subscribe.
+// of its own, and creates a named [subscriber] for each handler that subscribes.
 type wrapped struct {
-	subscriber
+	delegate
+
+	// This marker has the same purpose as in [subscriber].
+	_ compat.Boundary
 
 	opts []Option
 }
 
 // Subscribe implements [message.Subscriber].
 func (w *wrapped) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
-	host, err := findSubscribingHost(ctx, topic)
+	host, err := requireHost(ctx, topic)
 	if err != nil {
 		return nil, fmt.Errorf("parking: Wrap: %w", err)
 	}
@@ -64,10 +67,10 @@ func (w *wrapped) Subscribe(ctx context.Context, topic string) (<-chan *message.
 	return w.subscriberFor(host).Subscribe(ctx, topic)
 }
 
-// findSubscribingHost returns the host of the handler that's subscribing with ctx.
-func findSubscribingHost(ctx context.Context, topic string) (*parked.Host, error) {
-	// The zero tag selects whichever handler is subscribing.
-	host, err := parked.FindHost(ctx, parked.Tag{})
+// requireHost returns the host of the handler that's subscribing with ctx, or a setup error if
+// there is none.
+func requireHost(ctx context.Context, topic string) (*parked.Host, error) {
+	host, err := parked.FindSubscribingHost(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -21,11 +21,12 @@ type Host struct {
 	// IsRunning reports whether a handler in this process has the given subscriber ID.
 	IsRunning func(subscriberID string) bool
 
-	// NamesInUse is the set of names under which the router's handlers currently park events.
+	// NamesInUse is the set of names under which the router's handlers currently park events. Its
+	// keys are strings, which package parking adds and removes as subscriptions start and end.
 	NamesInUse *sync.Map
 
-	// IsLeftOut reports whether the middleware leaves the handler unprotected. Only the zero [Tag]
-	// can find such a host.
+	// IsLeftOut reports whether the middleware leaves the handler unprotected. Only
+	// [FindSubscribingHost] can find such a host.
 	IsLeftOut bool
 }
 
@@ -36,7 +37,7 @@ type Identified interface {
 
 // Tag identifies a subscriber created by parking.Subscriber. Install uses reflection to find a
 // field of this type in each handler's subscriber, and reads the tag's fields by name. The zero
-// value stands for any other subscriber.
+// value means that a subscriber has no tag.
 type Tag struct {
 	SubscriberID string
 
@@ -81,13 +82,19 @@ func WithHost(ctx context.Context, find HostFinder) (_ context.Context, stop fun
 }
 
 // FindHost returns the host for the subscriber with the given tag, or nil if no middleware knows
-// its handler. The zero tag selects the handler that's currently subscribing.
+// its handler.
 func FindHost(ctx context.Context, tag Tag) (*Host, error) {
 	find, ok := ctx.Value(hostKey{}).(HostFinder)
 	if !ok {
 		return nil, nil
 	}
 	return find(tag)
+}
+
+// FindSubscribingHost is like [FindHost] for a subscriber that has no tag. It returns the host of
+// the handler that's subscribing with ctx.
+func FindSubscribingHost(ctx context.Context) (*Host, error) {
+	return FindHost(ctx, Tag{})
 }
 
 // findWithFallback asks find, and then the finder in ctx if the first middleware doesn't protect

@@ -80,7 +80,8 @@ func originalIdentity(retry *Leased) *event.Claim {
 	}
 }
 
-// NewAttempt forgets whether the previous attempt reached the handler.
+// NewAttempt forgets whether the previous attempt reached the handler. It keeps the gate, which
+// tells [Parker.Park] whether any attempt got as far as claiming.
 func (p *Parker) NewAttempt() {
 	p.reachedHandler = false
 }
@@ -138,6 +139,8 @@ func (p *Parker) NewGate() *Gate {
 
 // Admit returns an error if the handler must not run even though the claim succeeded. retention is
 // how long claims are kept, or nil if the middleware doesn't delete them.
+//
+// The claim must have used the gate from [Parker.WithGate] or [Parker.NewGate].
 func (p *Parker) Admit(retention *time.Duration) error {
 	if !p.CanPark() {
 		return nil
@@ -202,8 +205,8 @@ func (p *Parker) Park(
 
 	state, err := p.hooks.Park(ctx, verdict)
 
-	failedBeforeClaim := p.gate == nil
-	if errors.Is(err, ErrClaimed) && failedBeforeClaim {
+	neverReachedClaim := p.gate == nil
+	if errors.Is(err, ErrClaimed) && neverReachedClaim {
 		return p.parkUnrecognizedDuplicate(ctx, claim, verdict)
 	}
 	return state, err
