@@ -148,10 +148,10 @@ func (db *DB) targetFor(ctx context.Context) target {
 }
 
 // endedTx returns a transaction that fails every statement with err, and so needs no connection.
-// The statements still pass through an Event so that [handlertx.WatchJoining] sees them.
+// The statements still pass through an EventTx so that [handlertx.WatchJoining] sees them.
 func endedTx(err error) joinedTx {
-	event := &handlertx.Event{Session: handlertx.EndedSession(err)}
-	return joinedTx{eventTx: &tx{Event: event}}
+	event := &handlertx.EventTx{Session: handlertx.EndedSession(err)}
+	return joinedTx{eventTx: &tx{EventTx: event}}
 }
 
 // txOwner implements [unjoined.Pool]. It recognizes the transactions of every store on one pool.

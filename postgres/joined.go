@@ -13,8 +13,8 @@ import (
 )
 
 // joinedTx is a [pgx.Tx] that runs a handler's statements in the event's transaction, or in a
-// savepoint within it. It passes each statement through [handlertx.Event], and buffers the results
-// so that the connection is free again when a method returns.
+// savepoint within it. It passes each statement through [handlertx.EventTx], and buffers the
+// results so that the connection is free again when a method returns.
 //
 // Handlers get it wrapped in a [handlerTx], [repositoryTx] or [nestedTx], which define what Commit
 // and Rollback do.
@@ -44,7 +44,7 @@ func (j joinedTx) Query(ctx context.Context, query string, args ...any) (pgx.Row
 		if err != nil {
 			return err
 		}
-		buffered = bufferRows(j.eventTx.Event, rows)
+		buffered = bufferRows(j.eventTx.EventTx, rows)
 		return buffered.err
 	})
 
@@ -77,7 +77,7 @@ func (j joinedTx) CopyFrom(
 func (j joinedTx) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
 	var results *bufferedResults
 	err := j.run(ctx, batchSQL(batch), func() (err error) {
-		results, err = sendAndBuffer(ctx, j.eventTx.Event, j.Tx, batch)
+		results, err = sendAndBuffer(ctx, j.eventTx.EventTx, j.Tx, batch)
 		return err
 	})
 
@@ -101,19 +101,19 @@ func (j joinedTx) Prepare(ctx context.Context, name, query string) (*pgconn.Stat
 	return description, err
 }
 
-// Conn implements [pgx.Tx]. Statements on the returned connection bypass the Event.
+// Conn implements [pgx.Tx]. Statements on the returned connection bypass the EventTx.
 func (j joinedTx) Conn() *pgx.Conn {
 	j.eventTx.Expose()
 	return j.Tx.Conn()
 }
 
-// LargeObjects implements [pgx.Tx]. Operations on large objects bypass the Event.
+// LargeObjects implements [pgx.Tx]. Operations on large objects bypass the EventTx.
 func (j joinedTx) LargeObjects() pgx.LargeObjects {
 	j.eventTx.Expose()
 	return j.Tx.LargeObjects()
 }
 
-// run calls execute through [handlertx.Event.Run], with text describing what execute does. It
+// run calls execute through [handlertx.EventTx.Run], with text describing what execute does. It
 // reports neither arguments nor empty results, since those matter only on MySQL.
 func (j joinedTx) run(ctx context.Context, text string, execute func() error) error {
 	// Package handlertx doesn't import pgx, but has to recognize a deferred Rollback after Commit

@@ -11,8 +11,8 @@ import (
 type nestedTx struct {
 	joinedTx
 
-	// alias stands in for the savepoint's name, which the Event needs but pgx doesn't reveal. It's
-	// never sent to the server.
+	// alias stands in for the savepoint's name, which the EventTx needs but pgx doesn't reveal.
+	// It's never sent to the server.
 	alias string
 }
 

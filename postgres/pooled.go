@@ -31,17 +31,17 @@ type watchedQuerier struct {
 }
 
 func (w watchedQuerier) Exec(ctx context.Context, query string, args ...any) (pgconn.CommandTag, error) {
-	unjoined.Note(w.handler, w.owner, query)
+	unjoined.NoteStatement(w.handler, w.owner, query)
 	return w.inner.Exec(ctx, query, args...)
 }
 
 func (w watchedQuerier) Query(ctx context.Context, query string, args ...any) (pgx.Rows, error) {
-	unjoined.Note(w.handler, w.owner, query)
+	unjoined.NoteStatement(w.handler, w.owner, query)
 	return w.inner.Query(ctx, query, args...)
 }
 
 func (w watchedQuerier) QueryRow(ctx context.Context, query string, args ...any) pgx.Row {
-	unjoined.Note(w.handler, w.owner, query)
+	unjoined.NoteStatement(w.handler, w.owner, query)
 	return w.inner.QueryRow(ctx, query, args...)
 }
 
@@ -51,12 +51,12 @@ func (w watchedQuerier) CopyFrom(
 	columns []string,
 	source pgx.CopyFromSource,
 ) (int64, error) {
-	unjoined.Note(w.handler, w.owner, "copy")
+	unjoined.NoteStatement(w.handler, w.owner, "copy")
 	return w.inner.CopyFrom(ctx, table, columns, source)
 }
 
 func (w watchedQuerier) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
-	unjoined.Note(w.handler, w.owner, batchSQL(batch))
+	unjoined.NoteStatement(w.handler, w.owner, batchSQL(batch))
 	return w.inner.SendBatch(ctx, batch)
 }
 
@@ -80,7 +80,7 @@ func watchPool(pool *pgxpool.Pool, handler *handlerctx.Context) watchedPool {
 // beginTx implements [target]. It wraps the transaction only if there may be something to warn
 // about, so code that has nothing to do with a message gets the pool's own type.
 func (w watchedPool) beginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error) {
-	isInHandler := unjoined.Note(w.handler, w.owner, "begin")
+	isInHandler := unjoined.NoteStatement(w.handler, w.owner, "begin")
 
 	poolTx, err := w.owner.pool.BeginTx(ctx, options)
 	if err != nil {

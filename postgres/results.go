@@ -36,7 +36,7 @@ type bufferedResults struct {
 // fails.
 func sendAndBuffer(
 	ctx context.Context,
-	event *handlertx.Event,
+	event *handlertx.EventTx,
 	pgxTx pgx.Tx,
 	batch *pgx.Batch,
 ) (*bufferedResults, error) {
@@ -64,7 +64,7 @@ func detachCallbacks(batch *pgx.Batch) []func(pgx.BatchResults) error {
 
 // bufferUntilError reads up to count results. It stops at the first error, which sent.Close returns
 // again.
-func bufferUntilError(event *handlertx.Event, sent pgx.BatchResults, count int) []*bufferedRows {
+func bufferUntilError(event *handlertx.EventTx, sent pgx.BatchResults, count int) []*bufferedRows {
 	var results []*bufferedRows
 	for range count {
 		rows, err := sent.Query()

@@ -20,7 +20,7 @@ var errNoCurrentRow = errors.New("no current row; call Next first, and check tha
 type bufferedRows struct {
 	// conn and event are nil if the rows only carry an error.
 	conn  *pgx.Conn
-	event *handlertx.Event
+	event *handlertx.EventTx
 
 	fields    []pgconn.FieldDescription
 	tag       pgconn.CommandTag
@@ -35,7 +35,7 @@ var _ pgx.Rows = (*bufferedRows)(nil)
 type rawRow [][]byte
 
 // bufferRows reads rows to the end and closes them.
-func bufferRows(event *handlertx.Event, rows pgx.Rows) *bufferedRows {
+func bufferRows(event *handlertx.EventTx, rows pgx.Rows) *bufferedRows {
 	r := &bufferedRows{conn: rows.Conn(), event: event, fields: slices.Clone(rows.FieldDescriptions())}
 	for rows.Next() {
 		// Make a deep copy, because pgx reuses the memory for the next row.
@@ -137,7 +137,7 @@ func (r *bufferedRows) TypeMap() *pgtype.Map {
 }
 
 func (r *bufferedRows) Conn() *pgx.Conn {
-	// The caller could use the connection to run statements that the Event doesn't see.
+	// The caller could use the connection to run statements that the EventTx doesn't see.
 	if r.event != nil {
 		r.event.AllowBypass()
 	}

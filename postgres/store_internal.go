@@ -8,6 +8,12 @@ import (
 )
 
 // The methods in this file are exported only so that the library's other packages can call them.
+// Besides the interfaces below, they implement install.History and the root package's pooledStore
+// and isolatingStore.
+var (
+	_ parked.Store  = (*Store)(nil)
+	_ stores.Source = (*Store)(nil)
+)
 
 // FindPredecessors looks for claims that a handler may have left under another subscriber ID or
 // schema, so that the middleware can warn about them at startup.
@@ -18,7 +24,8 @@ func (s *Store) FindPredecessors(ctx context.Context, subscriberID, topic string
 	return stores.FindPredecessors(ctx, s, subscriberID, topic)
 }
 
-// VisitTables gives package operator access to the store's tables.
+// VisitTables gives package operator access to the store's tables. It ignores the ID that selects a
+// shard, since this store has only one database.
 //
 // Deprecated: This method is for the library's internal use. Use operator.Handler or the
 // [idempotency.Operator] methods instead.

@@ -22,10 +22,10 @@ const (
 )
 
 // tx is an event's transaction, which holds its claim. The middleware uses it as an
-// [idempotency.Tx], and the embedded Event uses it as a [handlertx.Conn]. Handlers get a
+// [idempotency.Tx], and the embedded EventTx uses it as a [handlertx.Conn]. Handlers get a
 // [handlerTx] instead.
 type tx struct {
-	*handlertx.Event
+	*handlertx.EventTx
 
 	store *Store
 	key   idempotency.Key
@@ -60,7 +60,7 @@ func (s *Store) acquireTx(ctx context.Context, key idempotency.Key) (*tx, error)
 
 	t := &tx{store: s, key: key, conn: conn}
 	session := &handlertx.Session{Judge: s.parts.Tables.Judge}
-	t.Event = s.parts.Levels.NewEvent(key, session, t, logs.From(ctx, s.parts.Tables.Logger))
+	t.EventTx = s.parts.Levels.NewEventTx(key, session, t, logs.From(ctx, s.parts.Tables.Logger))
 	return t, nil
 }
 
@@ -100,7 +100,7 @@ func (t *tx) IsGone(context.Context) bool {
 }
 
 // MayDelayRelease implements [handlertx.Conn]. The transaction status also reveals failures that
-// the Event hasn't seen, such as a statement run by a tracer.
+// the EventTx hasn't seen, such as a statement run by a tracer.
 func (t *tx) MayDelayRelease() bool {
 	return t.conn.Conn().PgConn().TxStatus() == txStatusActive
 }

@@ -98,7 +98,7 @@ func (t *tx) insertOthers(ctx context.Context, others []idempotency.Claim) (allN
 	allNew, err = t.store.parts.Claims.InsertOthers(ctx, t.conn, others, t.claimed.Mark)
 	wasInterrupted := !stopInterrupt()
 	if wasInterrupted {
-		t.store.parts.Tables.Discard(t.conn.Conn)
+		t.discard()
 		return false, ctx.Err()
 	}
 	if err != nil {

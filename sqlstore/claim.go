@@ -32,7 +32,10 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 
 	result, err := t.claim(ctx, c)
 	if err != nil {
-		t.discard(ctx)
+		// An earlier handler may have caused the failure by changing the session, for example with
+		// SET ROLE.
+		t.discard()
+		t.release(ctx)
 		return nil, nil, fmt.Errorf("sqlstore: claim: %w", err)
 	}
 	if result.isNew {
@@ -92,10 +95,10 @@ func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult
 		return claimResult{record: record, hasStandbys: hasStandbys}, nil
 	}
 
-	isDuplicate, err := t.beginAndInsert(ctx, c)
+	isDuplicate, err := t.prepareForHandler(ctx, c)
 	t.store.parts.Claims.RecordInsert(c.SubscriberID, isDuplicate)
 	if err != nil {
-		_ = t.rollback(ctx) // A failed rollback closes the connection, which also rolls back.
+		_ = t.sendRollback(ctx) // A failed rollback closes the connection, which also rolls back.
 		return claimResult{}, err
 	}
 	if isDuplicate {
@@ -104,9 +107,9 @@ func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult
 	return claimResult{isNew: true}, nil
 }
 
-// beginAndInsert begins the transaction, inserts the claim and runs everything else that has to
+// prepareForHandler begins the transaction, inserts the claim and runs everything else that has to
 // precede the handler.
-func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (isDuplicate bool, err error) {
+func (t *tx) prepareForHandler(ctx context.Context, c idempotency.Claim) (isDuplicate bool, err error) {
 	if t.pgx.IsReady() {
 		err = t.beginPipelined(ctx, c)
 	} else {
@@ -120,10 +123,10 @@ func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (isDuplica
 	return false, err
 }
 
-// beginSequentially implements beginAndInsert for connections that can't pipeline statements. It
+// beginSequentially implements prepareForHandler for connections that can't pipeline statements. It
 // returns [sql.ErrNoRows] for a duplicate.
 func (t *tx) beginSequentially(ctx context.Context, c idempotency.Claim) error {
-	if err := t.insertClaimWithoutGapLock(ctx, c); err != nil {
+	if err := t.beginWithoutGapLock(ctx, c); err != nil {
 		return err
 	}
 	if err := t.prepareSession(ctx); err != nil {
@@ -132,10 +135,11 @@ func (t *tx) beginSequentially(ctx context.Context, c idempotency.Claim) error {
 	return t.checkGate(ctx)
 }
 
-// insertClaimWithoutGapLock calls insertClaim, and starts over once if the insert may have taken a
-// gap lock that would block other events. See [lockWaitDetector].
-func (t *tx) insertClaimWithoutGapLock(ctx context.Context, c idempotency.Claim) error {
-	probablyWaited, err := t.insertClaim(ctx, c)
+// beginWithoutGapLock calls beginAndInsert, and starts over once if the insert may have taken a gap
+// lock that would block other events. See [lockWaitDetector]. It returns [sql.ErrNoRows] for a
+// duplicate.
+func (t *tx) beginWithoutGapLock(ctx context.Context, c idempotency.Claim) error {
+	probablyWaited, err := t.beginAndInsert(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -143,16 +147,16 @@ func (t *tx) insertClaimWithoutGapLock(ctx context.Context, c idempotency.Claim)
 		return nil
 	}
 
-	if err := t.rollback(ctx); err != nil {
+	if err := t.sendRollback(ctx); err != nil {
 		return err
 	}
-	_, err = t.insertClaim(ctx, c)
+	_, err = t.beginAndInsert(ctx, c)
 	return err
 }
 
-// insertClaim begins the transaction and inserts the claim. It reports whether the insert seems to
-// have waited for a lock.
-func (t *tx) insertClaim(ctx context.Context, c idempotency.Claim) (probablyWaited bool, err error) {
+// beginAndInsert begins the transaction and inserts the claim. It reports whether the insert seems
+// to have waited for a lock, and returns [sql.ErrNoRows] for a duplicate.
+func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (probablyWaited bool, err error) {
 	start := time.Now()
 
 	// Some drivers would keep waiting for a lock after ctx is canceled.
@@ -176,8 +180,8 @@ func (t *tx) prepareSession(ctx context.Context) error {
 	}
 
 	// Release the spare savepoint first, or rolling back to it would undo the settings. This avoids
-	// [handlertx.Event.ReleaseSpareSavepoint], which would count as the handler's first use of the
-	// transaction.
+	// [handlertx.EventTx.ReleaseSpareSavepoint], which would count as the handler's first use of
+	// the transaction.
 	release := t.TakeSpareSavepoint()
 	if release != "" {
 		if _, err := t.exec(ctx, release); err != nil {
@@ -215,7 +219,7 @@ func (t *tx) readDuplicate(ctx context.Context) (claimResult, error) {
 	// On some databases, the query includes the ROLLBACK to save a round trip.
 	isRolledBack := err == nil && t.store.parts.Claims.RecordEndsTx
 	if !isRolledBack {
-		_ = t.rollback(ctx) // A failed rollback closes the connection, which also rolls back.
+		_ = t.sendRollback(ctx) // A failed rollback closes the connection, which also rolls back.
 	}
 
 	if err != nil {
@@ -234,11 +238,4 @@ func (t *tx) confirmDuplicate(ctx context.Context, result claimResult) error {
 		return nil
 	}
 	return tables.AwaitStandbys(ctx, t.exec)
-}
-
-// discard closes and releases the connection after a failed claim. An earlier handler may have
-// caused the failure by changing the session, for example with SET ROLE.
-func (t *tx) discard(ctx context.Context) {
-	t.store.parts.Tables.Discard(t.conn.Conn)
-	t.release(ctx)
 }

@@ -114,9 +114,9 @@ func (t *tx) handleFailedCommit(
 	produced []*message.Message,
 	commitErr error,
 ) error {
-	t.NoteIfClosedByDriver(commitErr)
+	t.NoteIfClosedByDriverLocked(commitErr)
 	wasStillOpen := !t.store.parts.Claims.IsGone(ctx, t.conn.Conn)
-	rollbackErr := t.rollback(ctx)
+	rollbackErr := t.sendRollback(ctx)
 
 	if errors.Is(commitErr, handlertx.ErrEnded) {
 		storeErr := t.storeProducedSeparately(ctx, produced)

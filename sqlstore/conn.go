@@ -10,7 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 )
 
-// worstCaseSQL describes the unknown statements of a [conn.Raw] callback to the Event. It's never
+// worstCaseSQL describes the unknown statements of a [conn.Raw] callback to the EventTx. It's never
 // executed, but is analyzed as SQL that may read, write and end the transaction.
 const worstCaseSQL = "call; end"
 
@@ -200,7 +200,6 @@ func (c *conn) rejectOtherEvent(ctx context.Context) error {
 		return nil
 	}
 
-	// This fails only if there's no running handler to report to.
-	_ = handlertx.Report(ctx, errOtherEvent)
+	handlertx.ReportForeignTx(ctx, errOtherEvent)
 	return errOtherEvent
 }

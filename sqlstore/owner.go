@@ -11,7 +11,8 @@ import (
 )
 
 // txFromContext returns the event's transaction if ctx carries one from the store's pool, and nil
-// otherwise.
+// otherwise. If ctx's handler has already returned, it reports the late use and fails with
+// [idempotency.ErrTxEnded].
 func (s *Store) txFromContext(ctx context.Context) (*tx, error) {
 	owner := txOwner{store: s}
 

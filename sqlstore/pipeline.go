@@ -15,7 +15,7 @@ import (
 // database/sql and pipelines its statements, so that the claim and the commit each take a single
 // round trip. The statements are the same ones that package postgres sends.
 
-// beginPipelined implements [tx.beginAndInsert] for pgx. It returns [sql.ErrNoRows] for a
+// beginPipelined implements [tx.prepareForHandler] for pgx. It returns [sql.ErrNoRows] for a
 // duplicate.
 func (t *tx) beginPipelined(ctx context.Context, c idempotency.Claim) error {
 	statements := []drivers.Statement{

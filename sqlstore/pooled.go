@@ -77,7 +77,7 @@ func (c *conn) noteUnjoined(ctx context.Context, text string) (isInHandler bool)
 		// Statements in a transaction often have no context of their own.
 		handler = handlerctx.From(c.connectCtx) //nolint:contextcheck // This only reads a value.
 	}
-	return unjoined.Note(handler, txOwner{store: c.store}, text)
+	return unjoined.NoteStatement(handler, txOwner{store: c.store}, text)
 }
 
 // withPoolConn calls use with c's real connection, first taking one from the pool if necessary.
@@ -107,7 +107,8 @@ func (c *conn) withPoolConn(ctx context.Context, use func(poolConn *sql.Conn) er
 	return err
 }
 
-// releasePoolConn gives c's real connection back to the pool, if it has one.
+// releasePoolConn gives c's real connection back to the pool, if it has one. It leaves c.poolConn
+// set, so c stays bound to the pool and any later statement fails with [sql.ErrConnDone].
 func (c *conn) releasePoolConn() {
 	if c.poolConn == nil {
 		return

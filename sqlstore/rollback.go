@@ -14,12 +14,12 @@ func (t *tx) Rollback(ctx context.Context) error {
 	var rollbackErr error
 	if !t.isReleased() {
 		t.endSession()
-		rollbackErr = t.rollback(ctx)
+		rollbackErr = t.sendRollback(ctx)
 
 		// A failed handler may have left GET_LOCK locks behind. On Vitess, a statement to release
 		// them would tie up one of a tablet's connections, so close the session instead.
 		if t.conn.IsVitess() {
-			t.store.parts.Tables.Discard(t.conn.Conn)
+			t.discard()
 		}
 		t.release(ctx)
 	}
@@ -33,8 +33,8 @@ func (t *tx) Rollback(ctx context.Context) error {
 	return nil
 }
 
-// rollback rolls back the transaction, and closes the connection if it isn't safe to reuse.
-func (t *tx) rollback(ctx context.Context) error {
+// sendRollback rolls back the transaction, and closes the connection if it isn't safe to reuse.
+func (t *tx) sendRollback(ctx context.Context) error {
 	err := tables.Rollback(ctx, t.store.parts.Tables.Dialect, t.conn.Conn)
 	if err != nil {
 		t.NoteConnectionLost()
@@ -43,16 +43,22 @@ func (t *tx) rollback(ctx context.Context) error {
 	// An earlier handler may have left a setting on the connection that would fail the next attempt
 	// too.
 	if t.MayBeDirty() {
-		t.store.parts.Tables.Discard(t.conn.Conn)
+		t.discard()
 	}
 	return err
+}
+
+// discard closes the connection so that the pool can't reuse it. The caller must still call
+// release.
+func (t *tx) discard() {
+	t.store.parts.Tables.Discard(t.conn.Conn)
 }
 
 // release returns the connection to the pool. The transaction must already have ended.
 func (t *tx) release(ctx context.Context) {
 	// With autocommit off, the writes of the connection's next user might never commit.
 	if t.HasSetAutocommit {
-		t.store.parts.Tables.Discard(t.conn.Conn)
+		t.discard()
 	}
 
 	// Only Vitess has session settings to restore. Trying is harmless if the connection was

@@ -8,7 +8,8 @@ import (
 	"reflect"
 )
 
-// pgxDriverPackage is the import path of pgx's database/sql driver.
+// pgxDriverPackage is the import path of pgx's database/sql driver. It includes the major version,
+// which fixes the signatures of the methods that [Pgx] calls through reflection.
 const pgxDriverPackage = "github.com/jackc/pgx/v5/stdlib"
 
 // Statement is a SQL statement for [Pgx.Send].
@@ -24,6 +25,10 @@ type Statement struct {
 // Pgx gives access to the pgx v5 connection behind a database/sql connection, so that several
 // statements can share a round trip. It calls pgx's exported methods through reflection, because an
 // import would link pgx into programs that use another driver.
+//
+// Pgx keeps the driver's connection after [sql.Conn.Raw] returns, which works because a sql.Conn
+// has the same one until it's closed. IsReady and Send still call Raw, to take the connection's
+// lock and to fail if it's closed.
 type Pgx struct {
 	sqlConn *sql.Conn
 	pgxConn reflect.Value // a *pgx.Conn
@@ -66,7 +71,8 @@ func PgxOf(conn *sql.Conn) *Pgx {
 	return pgx
 }
 
-// Socket returns the network connection.
+// Socket returns the network connection. It doesn't take the connection's lock, so call it before
+// anything else can use or close the sql.Conn.
 func (p *Pgx) Socket() net.Conn {
 	return p.pgConn.Conn()
 }

@@ -18,7 +18,7 @@ var (
 // BeforeCommit returns an error if the transaction must not commit even though the handler
 // succeeded. It also rolls back savepoints whose context is done, and logs any work that the commit
 // will be missing. Stores call it after [Session.End].
-func (e *Event) BeforeCommit(ctx context.Context) error {
+func (e *EventTx) BeforeCommit(ctx context.Context) error {
 	if e.restartErr != nil {
 		return e.restartErr
 	}
@@ -30,10 +30,10 @@ func (e *Event) BeforeCommit(ctx context.Context) error {
 	if e.lostWork.isInterrupted {
 		return errInterrupted
 	}
-	if e.hasUncommittedWrites() {
+	if e.hasUncommittedWritesLocked() {
 		return errLeftOpen
 	}
-	if err := e.checkRaisedLevel(); err != nil {
+	if err := e.checkRaisedLevelLocked(); err != nil {
 		return err
 	}
 
@@ -41,13 +41,14 @@ func (e *Event) BeforeCommit(ctx context.Context) error {
 	// alone.
 	e.mayHaveEnded.Store(false)
 
-	e.updateExpectsBegin()
-	e.logLostWork(ctx)
+	e.levels.begins.record(e.key.SubscriberID, e.spare.startedWithBegin)
+	e.logLostWorkLocked(ctx)
 	return nil
 }
 
-// hasUncommittedWrites reports whether the handler wrote in a savepoint and then left it open.
-func (e *Event) hasUncommittedWrites() bool {
+// hasUncommittedWritesLocked reports whether the handler wrote in a savepoint and then left it
+// open.
+func (e *EventTx) hasUncommittedWritesLocked() bool {
 	for _, s := range e.savepoints.open {
 		if slices.Contains(e.savepoints.writes[s.firstWrite:], Source{Savepoint: s}) {
 			return true
@@ -60,7 +61,7 @@ func (e *Event) hasUncommittedWrites() bool {
 // otherwise count as processed. In that case, it returns an error that wraps
 // [idempotency.ErrTxEnded]. Stores call it after a rollback, once the connection is back in the
 // pool.
-func (e *Event) Withdraw(ctx context.Context, store idempotency.Operator) error {
+func (e *EventTx) Withdraw(ctx context.Context, store idempotency.Operator) error {
 	mayHaveCommitted := e.mayHaveEnded.Swap(false)
 	if !mayHaveCommitted {
 		return nil
@@ -81,13 +82,14 @@ func (e *Event) Withdraw(ctx context.Context, store idempotency.Operator) error 
 	return fmt.Errorf("%w: a replay repeats what the handler wrote before its commit", idempotency.ErrTxEnded)
 }
 
-func (e *Event) forgetClaims(ctx context.Context, store idempotency.Operator) error {
+func (e *EventTx) forgetClaims(ctx context.Context, store idempotency.Operator) error {
 	if _, err := store.Forget(ctx, e.key); err != nil {
 		return err
 	}
 
 	for _, other := range e.Others {
-		// Each claim gets its own timeout, because a shared one would run out on a large batch.
+		// The timeout on ctx is meant for one event and would run out on a large batch, so each
+		// further claim gets its own.
 		forgetCtx, cancel := wait.Detached(ctx)
 		_, err := store.Forget(forgetCtx, other.Key)
 		cancel()

@@ -6,8 +6,8 @@ import (
 )
 
 // outsideSavepointsKey is the context key that marks statements as independent of the handler's
-// savepoints. The outbox's Publisher sets it through [OutsideSavepoints], and [Event.Run] reads it.
-// It can't be an argument, because the statements reach Run through a pgx.Tx or a *sql.Tx.
+// savepoints. The outbox's Publisher sets it through [OutsideSavepoints], and [EventTx.Run] reads
+// it. It can't be an argument, because the statements reach Run through a pgx.Tx or a *sql.Tx.
 type outsideSavepointsKey struct{}
 
 // OutsideSavepoints returns a context whose statements are treated as if they ran on the store's
@@ -22,7 +22,7 @@ func isOutsideSavepoints(ctx context.Context) bool {
 }
 
 // joinedKey is the context key for an *atomic.Bool. The outbox adds and reads the flag through
-// [WatchJoining], and [Event.Run] sets it. It can't be a return value, because the outbox's
+// [WatchJoining], and [EventTx.Run] sets it. It can't be a return value, because the outbox's
 // statements reach Run through a pgx.Tx or a *sql.Tx.
 type joinedKey struct{}
 

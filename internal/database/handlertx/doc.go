@@ -4,7 +4,7 @@
 // A [Session] runs the statements one at a time and remembers their errors, so that the middleware
 // can tell a database outage from a handler's mistake even if the handler swallows the error.
 //
-// An [Event] builds on the session to let code that was written for a connection pool run inside
+// An [EventTx] builds on the session to let code that was written for a connection pool run inside
 // the event's transaction. Each transaction that such code begins becomes a [Savepoint]. That
 // emulation isn't perfect, so the event also watches for results that would have been different on
 // a pool, and then fails the attempt, restarts it or logs an error. The remaining differences are

@@ -35,15 +35,14 @@ type Conn interface {
 	MayDelayRelease() bool
 }
 
-// Event tracks the transaction of one attempt to process an event. A store creates it with
-// [Levels.NewEvent], and passes the handler's calls to [Event.Run] and [Event.Begin]. Once the
-// handler has returned, the store calls [Session.End], followed by [Event.BeforeCommit] if it's
-// going to commit, or [Event.Withdraw] if it has rolled back.
+// EventTx tracks the transaction of one attempt to process an event. A store creates it with
+// [Levels.NewEventTx], and passes the handler's calls to [EventTx.Run] and [EventTx.Begin]. Once
+// the handler has returned, the store calls [Session.End], followed by [EventTx.BeforeCommit] if
+// it's going to commit, or [EventTx.Withdraw] if it has rolled back.
 //
-// While the handler is running, the session's mutex guards the fields that aren't atomic. Unless
-// they say otherwise, the unexported methods of Event and [Savepoint] must therefore be called
-// inside [Session.Do] or after [Session.End].
-type Event struct {
+// While the handler is running, the session's mutex guards the fields that aren't atomic. Methods
+// whose names end in Locked must therefore be called inside [Session.Do] or after [Session.End].
+type EventTx struct {
 	*Session
 
 	// Level is the isolation level at which the store must begin the transaction.
@@ -84,10 +83,10 @@ type Event struct {
 	lostWork   lostWork
 }
 
-// NewEvent returns the Event for a transaction that's about to begin on conn, and chooses its
+// NewEventTx returns the EventTx for a transaction that's about to begin on conn, and chooses its
 // isolation level.
-func (l *Levels) NewEvent(key idempotency.Key, s *Session, conn Conn, logger watermill.LoggerAdapter) *Event {
-	e := &Event{
+func (l *Levels) NewEventTx(key idempotency.Key, s *Session, conn Conn, logger watermill.LoggerAdapter) *EventTx {
+	e := &EventTx{
 		Session: s,
 		Level:   l.configuredLevel(key.SubscriberID),
 		key:     key,
@@ -96,7 +95,7 @@ func (l *Levels) NewEvent(key idempotency.Key, s *Session, conn Conn, logger wat
 		logger:  logger,
 	}
 	if e.Level == sql.LevelDefault {
-		e.Level = l.guess(key)
+		e.Level = l.takeGuess(key)
 		e.isLevelGuessed = true
 	}
 	return e
@@ -104,7 +103,7 @@ func (l *Levels) NewEvent(key idempotency.Key, s *Session, conn Conn, logger wat
 
 // guard acquires the session's mutex and runs one of the handler's calls, unless the transaction
 // can no longer commit.
-func (e *Event) guard(ctx context.Context, from Source, call func() error) error {
+func (e *EventTx) guard(ctx context.Context, from Source, call func() error) error {
 	return e.Do(ctx, func() error {
 		if e.handler == nil {
 			e.handler = handlerctx.From(ctx)
@@ -116,22 +115,22 @@ func (e *Event) guard(ctx context.Context, from Source, call func() error) error
 		}
 
 		if err := call(); err != nil {
-			e.noteLostWork(ctx, from, err)
+			e.noteLostWorkLocked(ctx, from, err)
 			return err
 		}
 		return nil
 	})
 }
 
-// abandon gives up on the transaction because of cause. Later calls fail with errRolledBack, which
-// has neither the code nor the text of cause, or a repository that retries on that error would loop
-// forever.
-func (e *Event) abandon(cause error) {
+// abandonLocked gives up on the transaction because of cause. Later calls fail with errRolledBack,
+// which has neither the code nor the text of cause, or a repository that retries on that error
+// would loop forever.
+func (e *EventTx) abandonLocked(cause error) {
 	e.fatalErr = errRolledBack
-	e.rollbackCause = cause
+	e.noteRollbackCauseLocked(cause)
 }
 
 // isOwnClaim reports whether record is the claim that this attempt inserted.
-func (e *Event) isOwnClaim(record *idempotency.Record) bool {
+func (e *EventTx) isOwnClaim(record *idempotency.Record) bool {
 	return record != nil && record.ClaimedAt.Equal(e.conn.ClaimedAt())
 }

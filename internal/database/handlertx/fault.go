@@ -12,9 +12,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
+// noDatabaseFault is a session's fault until it sees an error that may point to the database.
+const noDatabaseFault = idempotency.FaultHandler
+
 // Fault implements [idempotency.Tx]. It goes by the errors that the session has seen. If none of
 // them points to the database, it falls back on the error code in err, because some statements
-// bypass the session.
+// bypass the session. Call it only after [Session.End].
 func (s *Session) Fault(err error) idempotency.Fault {
 	switch {
 	case s.restartErr != nil:
@@ -25,8 +28,7 @@ func (s *Session) Fault(err error) idempotency.Fault {
 		// swallowed the error. An earlier database error that the handler recovered from in a
 		// savepoint must not keep such an event retrying.
 		return idempotency.FaultHandler
-	case s.fault == idempotency.FaultHandler:
-		// The session has seen no error that points to the database.
+	case s.fault == noDatabaseFault:
 		return sqlstate.Fault(err)
 	default:
 		return s.fault
@@ -36,14 +38,14 @@ func (s *Session) Fault(err error) idempotency.Fault {
 // Explain adds the original cause to an error that's only the consequence of an earlier one. The
 // middleware calls it with the handler's error.
 func (s *Session) Explain(err error) error {
-	// One of the handler's goroutines may still be running a statement.
+	// Before [Session.End], one of the handler's goroutines may still be running a statement.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	if errors.Is(err, errRolledBack) && s.rollbackCause != nil {
 		return fmt.Errorf("%w: %s", err, s.rollbackCause.Error())
 	}
-	if !s.isFollowUpError(err) || s.lastFailure == nil {
+	if !s.isFollowUpErrorLocked(err) || s.lastFailure == nil {
 		return err
 	}
 
@@ -61,23 +63,24 @@ func (s *Session) Explain(err error) error {
 }
 
 // RolledBack records that err definitely kept the transaction from committing, and returns the
-// error for the store's Commit to report.
+// error for the store's Commit to report. Call it only after [Session.End].
 func (s *Session) RolledBack(err error) error {
-	s.classify(err)
+	s.classifyLocked(err)
 	return fmt.Errorf("%w: %w", idempotency.ErrRolledBack, s.Explain(err))
 }
 
-// NoteIfClosedByDriver records whether err is one of the errors that make the driver close a
+// NoteIfClosedByDriverLocked records whether err is one of the errors that make the driver close a
 // healthy connection. The database isn't to blame for losing such a connection. While the handler
 // is running, call it only inside [Session.Do].
-func (s *Session) NoteIfClosedByDriver(err error) {
+func (s *Session) NoteIfClosedByDriverLocked(err error) {
 	if !s.isClosedByDriver {
 		s.isClosedByDriver = drivers.ClosesAfter(err)
 	}
 }
 
 // NoteConnectionLost records that the connection has stopped working, unless the driver closed it
-// because of something the handler did.
+// because of something the handler did. Call it only before the handler starts or after
+// [Session.End].
 func (s *Session) NoteConnectionLost() {
 	if s.isClosedByDriver {
 		return
@@ -90,18 +93,21 @@ func (s *Session) NoteConnectionLost() {
 
 	s.isLost = true
 	if s.hasContextExpired {
-		s.escalateFault(idempotency.FaultUnclear)
+		s.escalateFaultLocked(idempotency.FaultUnclear)
 	} else {
-		s.escalateFault(idempotency.FaultDatabase)
+		s.escalateFaultLocked(idempotency.FaultDatabase)
 	}
 }
 
-// IsLost tells the middleware whether the attempt failed because its connection was lost.
+// IsLost tells the middleware whether the attempt failed because its connection was lost. A restart
+// at another isolation level takes precedence, since the attempt would have failed anyway. Call it
+// only after [Session.End].
 func (s *Session) IsLost() bool {
 	return s.isLost && s.restartErr == nil
 }
 
-// HasDeadlocked tells the middleware whether any statement ran into a deadlock.
+// HasDeadlocked tells the middleware whether any statement ran into a deadlock. Call it only after
+// [Session.End].
 func (s *Session) HasDeadlocked() bool {
 	return s.hasDeadlocked
 }
@@ -112,9 +118,9 @@ func (s *Session) MayBeDirty() bool {
 	return sqlstate.SuggestsDirtySession(s.lastFailure)
 }
 
-// isFollowUpError reports whether err says only that an earlier error aborted the transaction or
-// closed the connection.
-func (s *Session) isFollowUpError(err error) bool {
+// isFollowUpErrorLocked reports whether err says only that an earlier error aborted the transaction
+// or closed the connection.
+func (s *Session) isFollowUpErrorLocked(err error) bool {
 	if sqlstate.Of(err) == sqlstate.InFailedTransaction {
 		return true
 	}
@@ -123,18 +129,18 @@ func (s *Session) isFollowUpError(err error) bool {
 	return s.isClosedByDriver && isClosed
 }
 
-// classify records who is at fault for err, and whether it's a deadlock.
-func (s *Session) classify(err error) {
+// classifyLocked records who is at fault for err, and whether it's a deadlock.
+func (s *Session) classifyLocked(err error) {
 	if drivers.IsDeadlock(err) {
 		s.hasDeadlocked = true
 	}
-	s.escalateFault(s.Judge(err))
+	s.escalateFaultLocked(s.Judge(err))
 }
 
-// escalateFault updates the session's fault, which only ever moves from the handler toward the
-// database.
-func (s *Session) escalateFault(to idempotency.Fault) {
-	if to == idempotency.FaultDatabase || s.fault == idempotency.FaultHandler {
+// escalateFaultLocked updates the session's fault, which only ever moves from the handler toward
+// the database.
+func (s *Session) escalateFaultLocked(to idempotency.Fault) {
+	if to == idempotency.FaultDatabase || s.fault == noDatabaseFault {
 		s.fault = to
 	}
 }

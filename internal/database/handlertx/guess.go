@@ -34,9 +34,9 @@ type guesser struct {
 	restartLevels sync.Map
 }
 
-// guess returns the level for an event's next attempt, which is either Serializable or
-// [sql.LevelDefault] for the pool's level.
-func (g *guesser) guess(key idempotency.Key) sql.IsolationLevel {
+// takeGuess returns the level for an event's next attempt, which is either Serializable or
+// [sql.LevelDefault] for the pool's level. It consumes the event's entry in restartLevels.
+func (g *guesser) takeGuess(key idempotency.Key) sql.IsolationLevel {
 	stored, ok := g.subscriberLevels.Load(key.SubscriberID)
 	if !ok {
 		// None of the subscriber's events has restarted.
@@ -60,13 +60,13 @@ func (g *guesser) noteRestart(key idempotency.Key, level sql.IsolationLevel) (ha
 	return hasRestartedBefore
 }
 
-// requireLevel restarts the attempt unless its guessed level gives the handler the guarantees that
-// it expects from level.
-func (e *Event) requireLevel(level sql.IsolationLevel) error {
+// requireLevelLocked restarts the attempt unless its guessed level gives the handler the guarantees
+// that it expects from level.
+func (e *EventTx) requireLevelLocked(level sql.IsolationLevel) error {
 	poolLevel := e.levels.Default
 	isPostgreSQL := e.levels.Syntax == sqltext.PostgreSQL
 	if isPostgreSQL && poolLevel <= sql.LevelReadCommitted {
-		return e.requireMatchingLevel(level)
+		return e.requireMatchingLevelLocked(level)
 	}
 
 	// If the event's transaction has already ended, the handler gets a real transaction at the
@@ -80,16 +80,16 @@ func (e *Event) requireLevel(level sql.IsolationLevel) error {
 	// Read Committed transaction would see. Serializable is the only other level to choose from.
 	needsFreshReads := isPostgreSQL && level <= sql.LevelReadCommitted
 	if level > poolLevel || needsFreshReads {
-		return e.restartAt(sql.LevelSerializable)
+		return e.restartAtLocked(sql.LevelSerializable)
 	}
 	return nil
 }
 
-// requireMatchingLevel implements requireLevel for a PostgreSQL pool at Read Committed, where the
-// level can move down as well as up. PostgreSQL's Serializable is no substitute for Read Committed,
-// because it reads from a single snapshot. A handler that takes a lock and then counts rows would
-// miss those committed by transactions at other levels.
-func (e *Event) requireMatchingLevel(level sql.IsolationLevel) error {
+// requireMatchingLevelLocked implements requireLevelLocked for a PostgreSQL pool at Read Committed,
+// where the level can move down as well as up. PostgreSQL's Serializable is no substitute for Read
+// Committed, because it reads from a single snapshot. A handler that takes a lock and then counts
+// rows would miss those committed by transactions at other levels.
+func (e *EventTx) requireMatchingLevelLocked(level sql.IsolationLevel) error {
 	needsSerializable := level > sql.LevelReadCommitted
 	hasRightLevel := needsSerializable == e.isLevelRaised()
 
@@ -101,30 +101,32 @@ func (e *Event) requireMatchingLevel(level sql.IsolationLevel) error {
 		// again.
 		return errTwoLevels
 	case needsSerializable:
-		return e.restartAt(sql.LevelSerializable)
+		return e.restartAtLocked(sql.LevelSerializable)
 	default:
-		return e.restartAt(sql.LevelDefault)
+		return e.restartAtLocked(sql.LevelDefault)
 	}
 }
 
-// checkRaisedLevel covers a handler that ran at Serializable only because an earlier event needed
-// that. If the handler began no transaction this time, it may rely on the pool's level, and the
-// attempt may have to restart.
-func (e *Event) checkRaisedLevel() error {
+// checkRaisedLevelLocked covers a handler that ran at Serializable only because an earlier event
+// needed that. If the handler began no transaction this time, it may rely on the pool's level, and
+// the attempt may have to restart.
+func (e *EventTx) checkRaisedLevelLocked() error {
+	// Unlike hasEnded, mayHaveEnded includes unconfirmed commits, whose writes a restart would
+	// repeat.
 	if e.isLevelRaised() && e.savepoints.begun == 0 && !e.mayHaveEnded.Load() {
-		return e.requireLevel(e.levels.Default)
+		return e.requireLevelLocked(e.levels.Default)
 	}
 	return nil
 }
 
 // isLevelRaised reports whether the attempt runs at Serializable because of a guess.
-func (e *Event) isLevelRaised() bool {
+func (e *EventTx) isLevelRaised() bool {
 	return e.isLevelGuessed && e.Level == sql.LevelSerializable
 }
 
-// restartAt gives up the attempt so that it runs again at level, without using up a retry. It
+// restartAtLocked gives up the attempt so that it runs again at level, without using up a retry. It
 // returns the error to pass to the handler.
-func (e *Event) restartAt(level sql.IsolationLevel) error {
+func (e *EventTx) restartAtLocked(level sql.IsolationLevel) error {
 	hasRestartedBefore := e.levels.noteRestart(e.key, level)
 	if !hasRestartedBefore {
 		text := logs.RecordMistake(logs.GuessedSerializable,

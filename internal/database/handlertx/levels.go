@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
@@ -15,7 +14,7 @@ import (
 const anySubscriber = ""
 
 // Levels holds the state that a store's events share: the configured isolation levels, facts about
-// the database, and what earlier events have revealed about each handler. [Levels.NewEvent] uses
+// the database, and what earlier events have revealed about each handler. [Levels.NewEventTx] uses
 // that state to choose each event's level. It's safe for concurrent use.
 type Levels struct {
 	// Syntax identifies the type of database.
@@ -35,8 +34,8 @@ type Levels struct {
 	// IndirectReads helps to detect stale reads on MySQL, which call for a higher level.
 	IndirectReads
 
-	// startsWithBegin is the set of subscriber IDs for which [Event.ExpectsBegin] is true.
-	startsWithBegin sync.Map
+	// begins decides which events get a spare savepoint.
+	begins beginPredictor
 }
 
 // NamedSubscribers returns the sorted IDs of the subscribers that have their own configured level.
@@ -64,17 +63,17 @@ func (l *Levels) configuredLevel(subscriberID string) sql.IsolationLevel {
 
 // IsReadCommitted reports whether each statement sees everything that other transactions committed
 // before it started.
-func (e *Event) IsReadCommitted() bool {
+func (e *EventTx) IsReadCommitted() bool {
 	return cmp.Or(e.Level, e.levels.Default) <= sql.LevelReadCommitted
 }
 
-// resolveLevel returns the level that the handler expects from a transaction it's beginning. A
-// savepoint can't have a level of its own, so resolveLevel fails if the event's level isn't a safe
-// substitute.
-func (e *Event) resolveLevel(requested sql.IsolationLevel) (sql.IsolationLevel, error) {
+// resolveLevelLocked returns the level that the handler expects from a transaction it's beginning.
+// A savepoint can't have a level of its own, so resolveLevelLocked fails if the event's level isn't
+// a safe substitute.
+func (e *EventTx) resolveLevelLocked(requested sql.IsolationLevel) (sql.IsolationLevel, error) {
 	if e.isLevelGuessed {
 		level := cmp.Or(requested, e.levels.Default)
-		if err := e.requireLevel(level); err != nil {
+		if err := e.requireLevelLocked(level); err != nil {
 			return sql.LevelDefault, err
 		}
 		return level, nil

@@ -32,27 +32,30 @@ type lostWork struct {
 }
 
 // refusal marks an error that the handler wouldn't have gotten from a pool. Existing handlers may
-// rely on carrying on after it, so a refusal is logged but doesn't itself prevent the commit.
+// rely on carrying on after it, so a refusal is logged but doesn't itself prevent the commit. The
+// marked errors wrap nothing, so refusal needs no Unwrap method.
 type refusal struct {
 	error
 }
 
-// Report records that the handler that ctx belongs to got err for using another event's
-// transaction, so that the mistake is logged even if the handler ignores err. Report fails if ctx
-// doesn't belong to a running handler.
-func Report(ctx context.Context, err error) error {
-	return handlerctx.Report(ctx, logs.RefusedStatement, refusalAdvice, err)
+// ReportForeignTx records that the handler that ctx belongs to got err for using another event's
+// transaction, so that the mistake is logged even if the handler ignores err. It returns false if
+// ctx doesn't belong to a running handler.
+func ReportForeignTx(ctx context.Context, err error) (ok bool) {
+	reportErr := handlerctx.Report(ctx, logs.RefusedStatement, refusalAdvice, err)
+	return reportErr == nil
 }
 
 // reportIfLate reports a call that failed because the event's handler had already returned. It
 // doesn't need the session's mutex.
-func (e *Event) reportIfLate(ctx context.Context, err error) {
+func (e *EventTx) reportIfLate(ctx context.Context, err error) {
 	if !errors.Is(err, errHandlerReturned) {
 		return
 	}
 
 	// If the call came from the handler of a later event, that's the event whose work is lost.
-	if reportErr := Report(ctx, err); reportErr == nil {
+	isReported := ReportForeignTx(ctx, err)
+	if isReported {
 		return
 	}
 
@@ -65,20 +68,21 @@ func (e *Event) reportIfLate(ctx context.Context, err error) {
 	handler.ReportLateUse()
 }
 
-// noteLostWork records whether a call that failed with err has lost work. The result is kept on the
-// event rather than on the handler's context, because the call may have used a different context.
-func (e *Event) noteLostWork(ctx context.Context, from Source, err error) {
+// noteLostWorkLocked records whether a call that failed with err has lost work. The result is kept
+// on the event rather than on the handler's context, because the call may have used a different
+// context.
+func (e *EventTx) noteLostWorkLocked(ctx context.Context, from Source, err error) {
 	state := drivers.PostgreSQLState(err)
 	switch {
 	case errors.As(err, new(refusal)):
-		e.noteRefusal(err)
+		e.noteRefusalLocked(err)
 
 	case errors.Is(err, context.Canceled):
-		e.noteCanceled(ctx)
+		e.noteCanceledLocked(ctx)
 
 	case state == sqlstate.InFailedTransaction:
-		if e.isAbortedByOther(from) {
-			e.noteRefusal(fmt.Errorf(
+		if e.isAbortedByOtherLocked(from) {
+			e.noteRefusalLocked(fmt.Errorf(
 				"a statement beside this one has failed; end a transaction before the next statement: %w", err))
 		}
 
@@ -91,26 +95,26 @@ func (e *Event) noteLostWork(ctx context.Context, from Source, err error) {
 	}
 }
 
-func (e *Event) noteRefusal(err error) {
+func (e *EventTx) noteRefusalLocked(err error) {
 	if e.lostWork.firstRefusal == nil {
 		e.lostWork.firstRefusal = err
 	}
 }
 
-// noteCanceled makes [Event.BeforeCommit] fail if ctx was canceled because the broker wants the
-// message back. The subscriber drops the ack in that case, and committing would make the redelivery
-// a duplicate, so the missing work would never be done. A timeout is different: the ack still
-// counts, so the work would be lost on a pool too.
-func (e *Event) noteCanceled(ctx context.Context) {
+// noteCanceledLocked makes [EventTx.BeforeCommit] fail if ctx was canceled because the broker wants
+// the message back. The subscriber drops the ack in that case, and committing would make the
+// redelivery a duplicate, so the missing work would never be done. A timeout is different: the ack
+// still counts, so the work would be lost on a pool too.
+func (e *EventTx) noteCanceledLocked(ctx context.Context) {
 	handler := handlerctx.From(ctx)
 	if handler != nil && errors.Is(handler.Err(), context.Canceled) {
 		e.lostWork.isInterrupted = true
 	}
 }
 
-// isAbortedByOther reports whether the transaction was aborted by a failure that wouldn't have
-// affected the given source on a pool.
-func (e *Event) isAbortedByOther(from Source) bool {
+// isAbortedByOtherLocked reports whether the transaction was aborted by a failure that wouldn't
+// have affected the given source on a pool.
+func (e *EventTx) isAbortedByOtherLocked(from Source) bool {
 	if from.Savepoint != nil {
 		return from.Savepoint.isAbortedByOther
 	}
@@ -120,8 +124,9 @@ func (e *Event) isAbortedByOther(from Source) bool {
 	return !from.IsDirect && len(e.savepoints.open) > 0
 }
 
-// logLostWork logs an error if the event is about to commit without some of its handler's work.
-func (e *Event) logLostWork(ctx context.Context) {
+// logLostWorkLocked logs an error if the event is about to commit without some of its handler's
+// work.
+func (e *EventTx) logLostWorkLocked(ctx context.Context) {
 	if !e.lostWork.hasUndoneCommitted && e.lostWork.firstRefusal == nil {
 		return
 	}
@@ -140,7 +145,7 @@ func (e *Event) logLostWork(ctx context.Context) {
 
 // logFields identifies the event in a log line. For a batch, it lists every event, since the lost
 // work could belong to any of them.
-func (e *Event) logFields() []any {
+func (e *EventTx) logFields() []any {
 	if len(e.Others) == 0 {
 		return []any{"subscriber", e.key.SubscriberID, "event_id", e.key.EventID}
 	}

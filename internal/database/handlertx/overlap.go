@@ -31,8 +31,9 @@ type nestedSavepoint struct {
 	firstWrite int
 }
 
-// trackChanges records the writes and savepoint commands in a statement that has taken effect.
-func (e *Event) trackChanges(ctx context.Context, stmt statement) {
+// trackChangesLocked records the writes and savepoint commands in a statement that has taken
+// effect.
+func (e *EventTx) trackChangesLocked(ctx context.Context, stmt statement) {
 	if len(e.savepoints.open) == 0 {
 		return
 	}
@@ -40,6 +41,8 @@ func (e *Event) trackChanges(ctx context.Context, stmt statement) {
 	if stmt.effects.MayWrite {
 		writer := stmt.source
 		if isOutsideSavepoints(ctx) {
+			// The caller doesn't expect a savepoint's rollback to undo this write, so record it as
+			// coming from the store's DB. See [Savepoint.covers].
 			writer.IsDirect = false
 		}
 		e.savepoints.writes = append(e.savepoints.writes, writer)
@@ -47,34 +50,35 @@ func (e *Event) trackChanges(ctx context.Context, stmt statement) {
 
 	if savepoint := stmt.source.Savepoint; savepoint != nil {
 		for _, command := range stmt.effects.Savepoints {
-			savepoint.trackNested(command)
+			savepoint.trackNestedLocked(command)
 		}
 	}
 }
 
-// trackNested applies a SAVEPOINT, RELEASE or ROLLBACK TO command to s.nested.
-func (s *Savepoint) trackNested(command sqltext.Savepoint) {
+// trackNestedLocked applies a SAVEPOINT, RELEASE or ROLLBACK TO command to s.nested.
+func (s *Savepoint) trackNestedLocked(command sqltext.Savepoint) {
 	if command.Verb == "savepoint" {
 		s.nested = append(s.nested, nestedSavepoint{name: command.Name, firstWrite: len(s.event.savepoints.writes)})
 		return
 	}
 
-	i, ok := s.findNested(command.Name)
+	i, ok := s.findNestedLocked(command.Name)
 	if !ok {
 		return
 	}
 
 	// Both commands destroy any later savepoints, but ROLLBACK TO keeps the one it names.
 	if command.Verb == "rollback" {
-		s.noteUndoneWrites(s.event.writersSince(s.nested[i].firstWrite))
+		s.noteUndoneWritesLocked(s.event.writersSinceLocked(s.nested[i].firstWrite))
 		s.nested = s.nested[:i+1]
 	} else {
 		s.nested = s.nested[:i]
 	}
 }
 
-// findNested looks up name in s.nested. A name that has been reused refers to the newest savepoint.
-func (s *Savepoint) findNested(name string) (index int, ok bool) {
+// findNestedLocked looks up name in s.nested. A name that has been reused refers to the newest
+// savepoint.
+func (s *Savepoint) findNestedLocked(name string) (index int, ok bool) {
 	for i, nested := range slices.Backward(s.nested) {
 		if nested.name == name {
 			return i, true
@@ -83,17 +87,17 @@ func (s *Savepoint) findNested(name string) (index int, ok bool) {
 	return 0, false
 }
 
-// writersSince returns the sources of the writes from index first onward, except for savepoints
-// that have already been rolled back.
-func (e *Event) writersSince(first int) []Source {
+// writersSinceLocked returns the sources of the writes from index first onward, except for
+// savepoints that have already been rolled back.
+func (e *EventTx) writersSinceLocked(first int) []Source {
 	return slices.DeleteFunc(slices.Clone(e.savepoints.writes[first:]), func(writer Source) bool {
 		return writer.Savepoint != nil && writer.Savepoint.isRolledBack
 	})
 }
 
-// noteUndoneWrites records that a rollback in s is undoing the writes of the given sources. A pool
-// would have kept those that s doesn't cover, so they must not be lost silently.
-func (s *Savepoint) noteUndoneWrites(writers []Source) {
+// noteUndoneWritesLocked records that a rollback in s is undoing the writes of the given sources. A
+// pool would have kept those that s doesn't cover, so they must not be lost silently.
+func (s *Savepoint) noteUndoneWritesLocked(writers []Source) {
 	e := s.event
 	for _, writer := range writers {
 		if s.covers(writer) {
@@ -114,9 +118,9 @@ func (s *Savepoint) noteUndoneWrites(writers []Source) {
 	}
 }
 
-// mayHaveWritten reports whether s may have any writes of its own to undo, given the sources that
-// have written since it began.
-func (s *Savepoint) mayHaveWritten(writers []Source) bool {
+// mayHaveWrittenLocked reports whether s may have any writes of its own to undo, given the sources
+// that have written since it began.
+func (s *Savepoint) mayHaveWrittenLocked(writers []Source) bool {
 	return s.mayHaveCalledFunction || s.event.usage.isExposed.Load() || slices.ContainsFunc(writers, s.covers)
 }
 
@@ -125,9 +129,10 @@ func (s *Savepoint) covers(writer Source) bool {
 	return writer.Savepoint == s || writer.IsDirect
 }
 
-// isRacing reports whether both s and a later savepoint that's still open have read. They share
-// their locks, so neither waited for the other, and a write could be based on an outdated read.
-func (s *Savepoint) isRacing() bool {
+// isRacingLocked reports whether both s and a later savepoint that's still open have read. They
+// share their locks, so neither waited for the other, and a write could be based on an outdated
+// read.
+func (s *Savepoint) isRacingLocked() bool {
 	return s.hasRead && slices.ContainsFunc(s.laterSavepointsLocked(), func(later *Savepoint) bool {
 		return later.hasRead
 	})

@@ -12,7 +12,7 @@ import (
 //
 // Methods whose names end in Locked need the session's mutex, unless [Session.End] has been called.
 type Savepoint struct {
-	event   *Event
+	event   *EventTx
 	ctx     context.Context //nolint:containedctx // As with sql.Tx, canceling it rolls back.
 	options sql.TxOptions
 
@@ -58,7 +58,7 @@ type savepointStack struct {
 
 // Begin creates a savepoint in place of a transaction that the handler asked for. If ctx is
 // canceled, the savepoint is rolled back before the handler's next statement or the event's commit.
-func (e *Event) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, error) {
+func (e *EventTx) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, error) {
 	var savepoint *Savepoint
 	err := e.guard(ctx, Source{}, func() (err error) {
 		savepoint, err = e.beginLocked(ctx, options)
@@ -68,8 +68,8 @@ func (e *Event) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, e
 	return savepoint, err
 }
 
-func (e *Event) beginLocked(ctx context.Context, options sql.TxOptions) (*Savepoint, error) {
-	level, err := e.resolveLevel(options.Isolation)
+func (e *EventTx) beginLocked(ctx context.Context, options sql.TxOptions) (*Savepoint, error) {
+	level, err := e.resolveLevelLocked(options.Isolation)
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +87,7 @@ func (e *Event) beginLocked(ctx context.Context, options sql.TxOptions) (*Savepo
 	}
 
 	// To save a round trip, the store may have created a spare savepoint along with the claim.
-	existsOnServer := e.adoptSpareSavepoint()
+	existsOnServer := e.adoptSpareSavepointLocked()
 	if !existsOnServer {
 		begin := controlSQL{
 			nested:     "savepoint " + s.name,
@@ -148,7 +148,7 @@ func (s *Savepoint) failCommitLocked(ctx context.Context, cause error) error {
 
 // releaseLocked ends the savepoint and keeps everything that was written since it began.
 func (s *Savepoint) releaseLocked(ctx context.Context) error {
-	if s.canDelayRelease() {
+	if s.canDelayReleaseLocked() {
 		// Leave s on the server as a spare, for the next statement or the event's COMMIT to
 		// release. It may replace a spare savepoint that's nested in s, but releasing s releases
 		// that one too.
@@ -174,17 +174,18 @@ func (s *Savepoint) releaseLocked(ctx context.Context) error {
 // undoLocked ends the savepoint and discards its writes. If it returns an error, the event can no
 // longer commit.
 func (s *Savepoint) undoLocked(ctx context.Context) error {
-	writers := s.event.writersSince(s.firstWrite)
+	writers := s.event.writersSinceLocked(s.firstWrite)
 
 	// A savepoint that has only read has nothing to undo, so try to release it instead, which
-	// preserves the writes from other sources.
-	if len(writers) > 0 && !s.mayHaveWritten(writers) {
+	// preserves the writes from other sources. If that fails, as it does in an aborted transaction,
+	// the rollback below still ends the savepoint and accounts for the writes that it undoes.
+	if len(writers) > 0 && !s.mayHaveWrittenLocked(writers) {
 		if err := s.releaseLocked(ctx); err == nil {
 			return nil
 		}
 	}
 
-	s.noteUndoneWrites(writers)
+	s.noteUndoneWritesLocked(writers)
 	return s.rollBackOnServerLocked(ctx)
 }
 
@@ -234,13 +235,14 @@ type controlSQL struct {
 	nested string
 
 	// standalone uses a real transaction. It's needed once a stored procedure has committed the
-	// event's transaction, since there's nothing left to nest in.
+	// event's transaction, since there's nothing left to nest in. Only MySQL sets
+	// [EventTx.hasEnded], so this is written in MySQL's dialect.
 	standalone string
 }
 
 // execControlLocked executes control.nested, or control.standalone if the event's transaction has
 // ended.
-func (e *Event) execControlLocked(ctx context.Context, control controlSQL) error {
+func (e *EventTx) execControlLocked(ctx context.Context, control controlSQL) error {
 	if err := e.ReleaseSpareSavepoint(ctx); err != nil {
 		return err
 	}
@@ -254,7 +256,7 @@ func (e *Event) execControlLocked(ctx context.Context, control controlSQL) error
 // undoCanceledSavepointsLocked rolls back the savepoints whose context is done, and sets e.fatalErr
 // if that fails. database/sql would roll them back too, but in the background, where it could undo
 // the handler's later statements or arrive after the commit.
-func (e *Event) undoCanceledSavepointsLocked(ctx context.Context) {
+func (e *EventTx) undoCanceledSavepointsLocked(ctx context.Context) {
 	// Going backward is safe although undoLocked removes s, since that only moves the later
 	// entries.
 	for _, s := range slices.Backward(e.savepoints.open) {
@@ -262,8 +264,10 @@ func (e *Event) undoCanceledSavepointsLocked(ctx context.Context) {
 			return
 		}
 		if s.ctx.Err() != nil {
-			e.noteCanceled(s.ctx) //nolint:contextcheck // The savepoint's context is the canceled one.
-			e.fatalErr = s.undoLocked(context.WithoutCancel(ctx))
+			e.noteCanceledLocked(s.ctx) //nolint:contextcheck // The savepoint's context is the canceled one.
+
+			// undoLocked has already stored any error in e.fatalErr.
+			_ = s.undoLocked(context.WithoutCancel(ctx))
 		}
 	}
 }

@@ -28,8 +28,12 @@ var (
 // Session runs a handler's statements one at a time and remembers how they failed. Handlers may
 // swallow or replace errors, so the error that a handler returns isn't enough to tell whether the
 // database was at fault.
+//
+// Methods whose names end in Locked must be called with mu held, as it is inside [Session.Do], or
+// after [Session.End].
 type Session struct {
-	// Judge returns who is at fault for a statement's error.
+	// Judge returns who is at fault for a statement's error. It's required, except in an
+	// [EndedSession], which runs no statements.
 	Judge func(err error) idempotency.Fault
 
 	// mu is held while a statement runs, and guards the fields below. After [Session.End], the
@@ -48,11 +52,11 @@ type Session struct {
 	// since.
 	isAborted bool
 
-	// rollbackCause is the error that made [Event.abandon] give up on the transaction.
+	// rollbackCause is the error that made [EventTx.abandonLocked] give up on the transaction.
 	// [Session.Explain] adds it to errRolledBack.
 	rollbackCause error
 
-	// fault is who is at fault for the errors so far.
+	// fault is who is at fault for the errors so far. It starts as noDatabaseFault.
 	fault idempotency.Fault
 
 	// hasContextExpired is set if a statement failed with its context done, which makes drivers
@@ -64,7 +68,7 @@ type Session struct {
 	isCanceledByHandler bool
 
 	// releaseHazards counts the calls that might cause a later RELEASE SAVEPOINT to fail.
-	// See [Savepoint.canDelayRelease].
+	// See [Savepoint.canDelayReleaseLocked].
 	releaseHazards int
 
 	// isLost is set if the connection stopped working, and the handler isn't known to have caused
@@ -113,12 +117,16 @@ func (s *Session) End() {
 	s.endedErr = errHandlerReturned
 }
 
+func (s *Session) noteRollbackCauseLocked(cause error) {
+	s.rollbackCause = cause
+}
+
 func (s *Session) noteFailureLocked(ctx context.Context, err error) {
-	s.NoteIfClosedByDriver(err)
+	s.NoteIfClosedByDriverLocked(err)
 	s.releaseHazards++
 
 	// Keep the original error, which explains this one.
-	if s.isFollowUpError(err) {
+	if s.isFollowUpErrorLocked(err) {
 		return
 	}
 
@@ -132,7 +140,7 @@ func (s *Session) noteFailureLocked(ctx context.Context, err error) {
 	if ctx.Err() != nil {
 		s.hasContextExpired = true
 	}
-	s.classify(err)
+	s.classifyLocked(err)
 }
 
 // isOwnCancellationLocked reports whether a statement failed only because the handler canceled it.

@@ -23,7 +23,8 @@ type snapshot struct {
 	isTaken bool
 	takenIn *Savepoint
 
-	// queries is the set of queries that have run, hashed to save memory.
+	// queries is the set of queries that have succeeded, hashed to save memory. It can be empty
+	// while isTaken is set, because isTaken also counts failed reads and writes that read.
 	queries map[uint64]bool
 
 	// hasNoOpWrite is set if a write since the first query changed no rows, and hasInsertConflict
@@ -32,8 +33,8 @@ type snapshot struct {
 	hasInsertConflict bool
 }
 
-// tracksSnapshot reports whether the event has to watch for stale reads.
-func (e *Event) tracksSnapshot() bool {
+// tracksSnapshotLocked reports whether the event has to watch for stale reads.
+func (e *EventTx) tracksSnapshotLocked() bool {
 	return e.levels.isMySQLRepeatableRead() && e.Level == sql.LevelDefault && !e.hasEnded
 }
 
@@ -43,7 +44,10 @@ func (s *snapshot) isTooOldFor(savepoint *Savepoint) bool {
 	if !s.isTaken || savepoint == nil {
 		return false
 	}
-	return savepoint != s.takenIn || savepoint.options.Isolation <= sql.LevelReadCommitted
+
+	// [EventTx.resolveLevelLocked] has already replaced LevelDefault with the pool's level.
+	needsFreshReads := savepoint.options.Isolation <= sql.LevelReadCommitted
+	return savepoint != s.takenIn || needsFreshReads
 }
 
 // noteRead records that a plain read is about to run in savepoint, which may be nil.

@@ -2,6 +2,7 @@ package handlertx
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 )
 
@@ -13,7 +14,7 @@ import (
 //   - The handler's last Commit leaves its savepoint behind, for the event's COMMIT to release.
 //
 // The handler's statements never run inside a spare savepoint, because each is preceded by
-// [Event.ReleaseSpareSavepoint].
+// [EventTx.ReleaseSpareSavepoint].
 //
 // Batching SAVEPOINT with the handler's first statement wouldn't work. pgx prepares a whole batch
 // before executing any of it, so a statement that failed to prepare would abort the event's
@@ -24,12 +25,12 @@ var firstSavepointName = savepointName(1)
 
 // spareState tracks an event's spare savepoint, and whether the handler can adopt it.
 type spareState struct {
-	// name is nil if there's no spare savepoint. It's atomic because [Event.AllowBypass] reads it
+	// name is nil if there's no spare savepoint. It's atomic because [EventTx.AllowBypass] reads it
 	// without the session's mutex.
 	name atomic.Pointer[string]
 
 	// isTxUsed is set once the handler has used the transaction, and startedWithBegin if that first
-	// use was a call to Begin.
+	// use was a call to Begin. The session's mutex guards both.
 	isTxUsed         bool
 	startedWithBegin bool
 }
@@ -37,14 +38,13 @@ type spareState struct {
 // ExpectsBegin reports whether the store should create a spare savepoint, because the handler
 // started by beginning a transaction in the subscriber's previous event. A wrong prediction costs
 // one round trip.
-func (e *Event) ExpectsBegin() bool {
-	_, ok := e.levels.startsWithBegin.Load(e.key.SubscriberID)
-	return ok
+func (e *EventTx) ExpectsBegin() bool {
+	return e.levels.begins.predict(e.key.SubscriberID)
 }
 
 // AddSpareSavepoint registers a spare savepoint and returns the statement that creates it. The
 // store must execute that statement before the handler runs.
-func (e *Event) AddSpareSavepoint() string {
+func (e *EventTx) AddSpareSavepoint() string {
 	name := firstSavepointName
 	e.spare.name.Store(&name)
 	return "savepoint " + name
@@ -52,7 +52,7 @@ func (e *Event) AddSpareSavepoint() string {
 
 // TakeSpareSavepoint unregisters the spare savepoint and returns the statement that releases it,
 // for the caller to execute. It returns "" if there's no spare savepoint.
-func (e *Event) TakeSpareSavepoint() string {
+func (e *EventTx) TakeSpareSavepoint() string {
 	name := e.spare.name.Swap(nil)
 	if name == nil {
 		return ""
@@ -63,7 +63,7 @@ func (e *Event) TakeSpareSavepoint() string {
 // ReleaseSpareSavepoint prepares the transaction for a statement by releasing the spare savepoint,
 // if there is one. It counts as a use of the transaction, so no later Begin adopts a spare
 // savepoint. While the handler is running, call it only inside [Session.Do].
-func (e *Event) ReleaseSpareSavepoint(ctx context.Context) error {
+func (e *EventTx) ReleaseSpareSavepoint(ctx context.Context) error {
 	e.spare.isTxUsed = true
 
 	release := e.TakeSpareSavepoint()
@@ -77,16 +77,16 @@ func (e *Event) ReleaseSpareSavepoint(ctx context.Context) error {
 		ctx = context.WithoutCancel(ctx)
 	}
 	if err := e.conn.Control(ctx, release); err != nil {
-		e.abandon(err)
+		e.abandonLocked(err)
 		return err
 	}
 	return nil
 }
 
-// adoptSpareSavepoint tries to use the store's spare savepoint for a transaction that the handler
-// is beginning, and reports whether it succeeded. It also records whether one would have been
-// useful, for [Event.ExpectsBegin].
-func (e *Event) adoptSpareSavepoint() bool {
+// adoptSpareSavepointLocked tries to use the store's spare savepoint for a transaction that the
+// handler is beginning, and reports whether it succeeded. It also records whether one would have
+// been useful, for [EventTx.ExpectsBegin].
+func (e *EventTx) adoptSpareSavepointLocked() bool {
 	if e.spare.isTxUsed || e.usage.isBypassed.Load() {
 		return false
 	}
@@ -102,23 +102,34 @@ func (e *Event) adoptSpareSavepoint() bool {
 	return name != nil
 }
 
-// canDelayRelease reports whether s can be left behind as a spare savepoint. It can't if RELEASE
-// might fail, because the handler needs to get that error from Commit.
-func (s *Savepoint) canDelayRelease() bool {
+// canDelayReleaseLocked reports whether s can be left behind as a spare savepoint. It can't if
+// RELEASE might fail, because the handler needs to get that error from Commit.
+func (s *Savepoint) canDelayReleaseLocked() bool {
 	e := s.event
 	mightFail := e.releaseHazards != s.hazardsAtBegin || e.mayHaveEnded.Load() || e.usage.isBypassed.Load()
 	return !mightFail && len(s.laterSavepointsLocked()) == 0 && e.conn.MayDelayRelease()
 }
 
-// updateExpectsBegin sets what [Event.ExpectsBegin] predicts for the subscriber's next event.
-func (e *Event) updateExpectsBegin() {
-	if e.spare.startedWithBegin == e.ExpectsBegin() {
+// beginPredictor predicts whether a subscriber's handler will start by beginning a transaction,
+// based on its previous event. It's safe for concurrent use.
+type beginPredictor struct {
+	// startsWithBegin is a set of subscriber IDs.
+	startsWithBegin sync.Map
+}
+
+func (p *beginPredictor) predict(subscriberID string) bool {
+	_, ok := p.startsWithBegin.Load(subscriberID)
+	return ok
+}
+
+func (p *beginPredictor) record(subscriberID string, startedWithBegin bool) {
+	if startedWithBegin == p.predict(subscriberID) {
 		return
 	}
 
-	if e.spare.startedWithBegin {
-		e.levels.startsWithBegin.Store(e.key.SubscriberID, true)
+	if startedWithBegin {
+		p.startsWithBegin.Store(subscriberID, true)
 	} else {
-		e.levels.startsWithBegin.Delete(e.key.SubscriberID)
+		p.startsWithBegin.Delete(subscriberID)
 	}
 }

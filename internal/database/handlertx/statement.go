@@ -36,18 +36,18 @@ type statement struct {
 
 // Run runs one of the handler's statements by calling execute, unless the statement isn't safe to
 // run in the event's transaction. It uses text and args only to work out what the statement does.
-func (e *Event) Run(ctx context.Context, from Source, text string, args []any, execute ExecuteFunc) error {
+func (e *EventTx) Run(ctx context.Context, from Source, text string, args []any, execute ExecuteFunc) error {
 	markJoined(ctx)
 
 	err := e.guard(ctx, from, func() error {
-		stmt := statement{source: from, text: text, args: args, effects: e.effectsOf(text)}
+		stmt := statement{source: from, text: text, args: args, effects: e.effectsOfLocked(text)}
 		return e.runLocked(ctx, stmt, execute)
 	})
 	e.reportIfLate(ctx, err)
 	return err
 }
 
-func (e *Event) runLocked(ctx context.Context, stmt statement, execute ExecuteFunc) error {
+func (e *EventTx) runLocked(ctx context.Context, stmt statement, execute ExecuteFunc) error {
 	e.usage.hasSent.Store(true)
 	if stmt.effects.Writes {
 		e.usage.hasWritten.Store(true)
@@ -56,48 +56,48 @@ func (e *Event) runLocked(ctx context.Context, stmt statement, execute ExecuteFu
 	if err := e.ReleaseSpareSavepoint(ctx); err != nil {
 		return err
 	}
-	if err := e.admit(stmt); err != nil {
+	if err := e.admitLocked(stmt); err != nil {
 		return err
 	}
-	if e.readsSnapshot(stmt) {
+	if e.readsSnapshotLocked(stmt) {
 		e.snapshot.noteRead(stmt.source.Savepoint)
 	}
-	if err := e.enforceReadOnly(ctx, stmt); err != nil {
+	if err := e.enforceReadOnlyLocked(ctx, stmt); err != nil {
 		return err
 	}
-	e.noteSideEffects(stmt.effects)
+	e.noteSideEffectsLocked(stmt.effects)
 
 	isEmpty, err := execute()
 	err = sqlstate.Explain(err)
 
 	if err != nil {
-		e.noteFailedStatement(ctx, stmt, err)
+		e.noteFailedStatementLocked(ctx, stmt, err)
 	} else {
-		e.noteSuccessfulStatement(ctx, stmt)
+		e.noteSuccessfulStatementLocked(ctx, stmt)
 	}
-	return e.checkTransaction(ctx, stmt, isEmpty, err)
+	return e.checkTransactionLocked(ctx, stmt, isEmpty, err)
 }
 
-// effectsOf returns what the SQL in text may do, including reads through views, triggers and
+// effectsOfLocked returns what the SQL in text may do, including reads through views, triggers and
 // functions.
-func (e *Event) effectsOf(text string) sqltext.Effects {
+func (e *EventTx) effectsOfLocked(text string) sqltext.Effects {
 	effects := e.levels.Syntax.Effects(text)
-	if !effects.MayRead && e.tracksSnapshot() {
+	if !effects.MayRead && e.tracksSnapshotLocked() {
 		effects.MayRead = e.levels.mayReadIndirectly(text)
 	}
 	return effects
 }
 
-// admit returns an error if stmt must not run, and gives up the attempt if the handler can't
+// admitLocked returns an error if stmt must not run, and gives up the attempt if the handler can't
 // recover from that.
-func (e *Event) admit(stmt statement) error {
+func (e *EventTx) admitLocked(stmt statement) error {
 	savepoint := stmt.source.Savepoint
 	if savepoint != nil && savepoint.err != nil {
 		return savepoint.err
 	}
 
 	writesInSavepoint := savepoint != nil && stmt.effects.MayWrite
-	if writesInSavepoint && savepoint.isRacing() {
+	if writesInSavepoint && savepoint.isRacingLocked() {
 		e.fatalErr = errOverlap
 		return e.fatalErr
 	}
@@ -106,20 +106,20 @@ func (e *Event) admit(stmt statement) error {
 		return refusal{error: fmt.Errorf("%s commits the transaction on MySQL; execute it outside of handlers", verb)}
 	}
 
-	if e.readsSnapshot(stmt) && e.snapshot.isTooOldFor(savepoint) {
-		return e.restartAt(sql.LevelSerializable)
+	if e.readsSnapshotLocked(stmt) && e.snapshot.isTooOldFor(savepoint) {
+		return e.restartAtLocked(sql.LevelSerializable)
 	}
 	return nil
 }
 
-func (e *Event) readsSnapshot(stmt statement) bool {
-	return e.tracksSnapshot() && stmt.effects.MayRead
+func (e *EventTx) readsSnapshotLocked(stmt statement) bool {
+	return e.tracksSnapshotLocked() && stmt.effects.MayRead
 }
 
-// enforceReadOnly makes PostgreSQL reject stmt if it writes in a read-only savepoint. Doing so when
-// the savepoint begins would also reject the writes that the handler makes through other handles in
-// the meantime.
-func (e *Event) enforceReadOnly(ctx context.Context, stmt statement) error {
+// enforceReadOnlyLocked makes PostgreSQL reject stmt if it writes in a read-only savepoint. Doing
+// so when the savepoint begins would also reject the writes that the handler makes through other
+// handles in the meantime.
+func (e *EventTx) enforceReadOnlyLocked(ctx context.Context, stmt statement) error {
 	savepoint := stmt.source.Savepoint
 	isForbiddenWrite := stmt.effects.MayWrite && savepoint != nil && savepoint.options.ReadOnly
 	if !isForbiddenWrite || e.levels.Syntax != sqltext.PostgreSQL {
@@ -128,9 +128,9 @@ func (e *Event) enforceReadOnly(ctx context.Context, stmt statement) error {
 	return e.conn.Control(ctx, "set transaction read only")
 }
 
-// noteSideEffects records what a statement that's about to run may do to the transaction and the
-// connection.
-func (e *Event) noteSideEffects(effects sqltext.Effects) {
+// noteSideEffectsLocked records what a statement that's about to run may do to the transaction and
+// the connection.
+func (e *EventTx) noteSideEffectsLocked(effects sqltext.Effects) {
 	if effects.MayEnd {
 		e.mayHaveEnded.Store(true)
 	}
@@ -145,25 +145,25 @@ func (e *Event) noteSideEffects(effects sqltext.Effects) {
 	}
 }
 
-func (e *Event) noteFailedStatement(ctx context.Context, stmt statement, err error) {
+func (e *EventTx) noteFailedStatementLocked(ctx context.Context, stmt statement, err error) {
 	// SQLite doesn't allow this statement inside a transaction, but would have run it on a pool.
 	if stmt.effects.NeedsNoTx {
-		e.noteRefusal(err)
+		e.noteRefusalLocked(err)
 	}
 
 	// A single statement that fails leaves nothing behind, but a script or a stored procedure may
 	// have partly succeeded.
 	isScript := stmt.effects.Verb == ""
 	if isScript || stmt.effects.MayEnd {
-		e.trackChanges(ctx, stmt)
+		e.trackChangesLocked(ctx, stmt)
 	}
 }
 
-func (e *Event) noteSuccessfulStatement(ctx context.Context, stmt statement) {
+func (e *EventTx) noteSuccessfulStatementLocked(ctx context.Context, stmt statement) {
 	// The connection has survived any earlier cancellation, so that can't explain a later loss.
 	e.isCanceledByHandler = false
 
-	e.trackChanges(ctx, stmt)
+	e.trackChangesLocked(ctx, stmt)
 
 	if savepoint := stmt.source.Savepoint; savepoint != nil && !stmt.effects.MayWrite {
 		savepoint.hasRead = true
@@ -173,16 +173,17 @@ func (e *Event) noteSuccessfulStatement(ctx context.Context, stmt statement) {
 	}
 }
 
-// checkTransaction decides whether the attempt can continue after a statement has run. It returns
-// the error that the handler should get, which is stmtErr unless the attempt has to restart.
-func (e *Event) checkTransaction(ctx context.Context, stmt statement, isEmpty bool, stmtErr error) error {
-	if stmtErr != nil && (e.wouldRecur(stmtErr) || e.conn.IsGone(ctx)) {
-		e.abandon(stmtErr)
+// checkTransactionLocked decides whether the attempt can continue after a statement has run. It
+// returns the error that the handler should get, which is stmtErr unless the attempt has to
+// restart.
+func (e *EventTx) checkTransactionLocked(ctx context.Context, stmt statement, isEmpty bool, stmtErr error) error {
+	if stmtErr != nil && (e.wouldRecurLocked(stmtErr) || e.conn.IsGone(ctx)) {
+		e.abandonLocked(stmtErr)
 		return stmtErr
 	}
 
 	if stmt.effects.MayEnd {
-		if err := e.verifyClaim(ctx); err != nil {
+		if err := e.verifyClaimLocked(ctx); err != nil {
 			// The statement keeps its own result. The handler's next call, or the commit, fails
 			// with err.
 			e.fatalErr = err
@@ -190,18 +191,18 @@ func (e *Event) checkTransaction(ctx context.Context, stmt statement, isEmpty bo
 		}
 	}
 
-	if e.tracksSnapshot() {
+	if e.tracksSnapshotLocked() {
 		isStale := e.snapshot.observe(stmt, isEmpty, stmtErr)
 		if isStale {
-			return e.restartAt(sql.LevelSerializable)
+			return e.restartAtLocked(sql.LevelSerializable)
 		}
 	}
 	return stmtErr
 }
 
-// wouldRecur reports whether retrying in a new savepoint would run into the same PostgreSQL error,
-// because the event's transaction keeps its snapshot and its earlier locks.
-func (e *Event) wouldRecur(err error) bool {
+// wouldRecurLocked reports whether retrying in a new savepoint would run into the same PostgreSQL
+// error, because the event's transaction keeps its snapshot and its earlier locks.
+func (e *EventTx) wouldRecurLocked(err error) bool {
 	if !e.IsReadCommitted() && drivers.PostgreSQLState(err) == sqlstate.SerializationFailure {
 		return true
 	}
@@ -211,9 +212,12 @@ func (e *Event) wouldRecur(err error) bool {
 	return e.hasDeadlocked && drivers.IsPostgreSQLDeadlock(err)
 }
 
-// verifyClaim returns [ErrEnded] if the handler has rolled back the event's transaction. Its later
-// writes would then commit without a claim, and every attempt would repeat them.
-func (e *Event) verifyClaim(ctx context.Context) error {
+// verifyClaimLocked returns [ErrEnded] if the handler has rolled back the event's transaction. Its
+// later writes would then commit without a claim, and every attempt would repeat them.
+//
+// On MySQL, it also sets hasEnded if the server confirms that the transaction is over, even if the
+// claim was committed and the result is nil. mayHaveEnded records only the possibility.
+func (e *EventTx) verifyClaimLocked(ctx context.Context) error {
 	if e.levels.Syntax == sqltext.MySQL {
 		// Don't read the claim while the transaction is open, because that takes gap locks at
 		// Serializable.

@@ -14,16 +14,18 @@ type usage struct {
 	hasSent    atomic.Bool
 	hasWritten atomic.Bool
 
-	// isBypassed is set once the handler is able to run statements that [Event.Run] doesn't see.
+	// isBypassed is set once the handler is able to run statements that [EventTx.Run] doesn't see.
 	isBypassed atomic.Bool
 
-	// isExposed is set if such statements must also be assumed to write. See [Event.Expose].
+	// isExposed is set by [EventTx.Expose]. It makes [Savepoint.mayHaveWrittenLocked] assume that
+	// such statements write, so that a rollback is never skipped.
 	isExposed atomic.Bool
 }
 
 // Writes tells the middleware whether the handler has used the transaction, and whether it has
-// written in it.
-func (e *Event) Writes() event.Writes {
+// written in it. Only known writes count, so [EventTx.Expose] alone results in
+// [event.NoKnownWrite].
+func (e *EventTx) Writes() event.Writes {
 	switch {
 	case e.usage.hasWritten.Load():
 		return event.HasWritten
@@ -34,10 +36,10 @@ func (e *Event) Writes() event.Writes {
 	}
 }
 
-// AllowBypass prepares the transaction for statements that don't go through [Event.Run]. Such
+// AllowBypass prepares the transaction for statements that don't go through [EventTx.Run]. Such
 // statements could end up inside a spare savepoint, so it releases the current one and prevents new
 // ones. It's safe for concurrent use.
-func (e *Event) AllowBypass() {
+func (e *EventTx) AllowBypass() {
 	e.usage.isBypassed.Store(true)
 
 	// There's never a spare savepoint while a statement is running, so this check also keeps a
@@ -51,10 +53,10 @@ func (e *Event) AllowBypass() {
 	_ = e.Do(ctx, func() error { return e.ReleaseSpareSavepoint(ctx) })
 }
 
-// Expose records that the handler has taken the driver's connection. It's like [Event.AllowBypass],
-// but also assumes that the handler uses the connection to write or to end the transaction. It's
-// safe for concurrent use.
-func (e *Event) Expose() {
+// Expose records that the handler has taken the driver's connection. It's like
+// [EventTx.AllowBypass], but also assumes that the handler uses the connection to write or to end
+// the transaction. It's safe for concurrent use.
+func (e *EventTx) Expose() {
 	e.usage.isExposed.Store(true)
 	e.mayHaveEnded.Store(true)
 	e.AllowBypass()

@@ -38,7 +38,7 @@ func TestWithdrawHasTimeForALargeBatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		store := &distantStore{}
-		e := (&handlertx.Levels{}).NewEvent(idempotency.Key{}, &handlertx.Session{}, store, nil)
+		e := (&handlertx.Levels{}).NewEventTx(idempotency.Key{}, &handlertx.Session{}, store, nil)
 		e.Others = make([]idempotency.Claim, limits.MaxBatchEvents-1)
 		e.Expose()
 		ctx, cancel := wait.Detached(t.Context())

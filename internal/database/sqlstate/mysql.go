@@ -98,33 +98,81 @@ var mysqlFaults = map[uint64]idempotency.Fault{
 
 // mysqlStates lists the error numbers for each SQLSTATE that the library acts on, because driver
 // versions before 1.7 report only the number. For class 42, it includes only the errors that
-// leftover session state can cause.
+// leftover session state can cause. If a number is also in mysqlFaults, that entry decides its
+// fault.
 var mysqlStates = map[string][]uint64{
 	// The server rejected the connection, or the connection failed.
-	"08004": {1040, 1251},
+	"08004": {
+		1040, // ER_CON_COUNT_ERROR
+		1251, // ER_NOT_SUPPORTED_AUTH_MODE
+	},
 	"08S01": {
-		1042, 1043, 1047, 1053, 1080, 1081, 1152, 1153, 1154, 1155,
-		1156, 1157, 1158, 1159, 1160, 1161, 1184, 1189, 1190, 1218, 3068,
+		1042, // ER_BAD_HOST_ERROR
+		1043, // ER_HANDSHAKE_ERROR
+		1047, // ER_UNKNOWN_COM_ERROR
+		1053, // ER_SERVER_SHUTDOWN
+		1080, // ER_FORCING_CLOSE
+		1081, // ER_IPSOCK_ERROR
+		1152, // ER_ABORTING_CONNECTION
+		1153, // ER_NET_PACKET_TOO_LARGE
+		1154, // ER_NET_READ_ERROR_FROM_PIPE
+		1155, // ER_NET_FCNTL_ERROR
+		1156, // ER_NET_PACKETS_OUT_OF_ORDER
+		1157, // ER_NET_UNCOMPRESS_ERROR
+		1158, // ER_NET_READ_ERROR
+		1159, // ER_NET_READ_INTERRUPTED
+		1160, // ER_NET_ERROR_ON_WRITE
+		1161, // ER_NET_WRITE_INTERRUPTED
+		1184, // ER_NEW_ABORTING_CONNECTION
+		1189, // ER_MASTER_NET_READ
+		1190, // ER_MASTER_NET_WRITE
+		1218, // ER_CONNECT_TO_MASTER
+		3068, // ER_NET_OK_PACKET_TOO_LARGE
 	},
 
 	// A value is too long or invalid.
-	"22001": {1406},
-	"22007": {1292, 1366, 1367},
+	"22001": {1406}, // ER_DATA_TOO_LONG
+	"22007": {
+		1292, // ER_TRUNCATED_WRONG_VALUE
+		1366, // ER_TRUNCATED_WRONG_VALUE_FOR_FIELD
+		1367, // ER_ILLEGAL_VALUE_FOR_TYPE
+	},
 
 	// The statement isn't allowed in the transaction's current state.
-	"25000": {1179, 1207},
-	"25001": {1568},
-	"25006": {1792},
+	"25000": {
+		1179, // ER_CANT_DO_THIS_DURING_AN_TRANSACTION
+		1207, // ER_READ_ONLY_TRANSACTION
+	},
+	"25001": {1568}, // ER_CANT_CHANGE_TX_CHARACTERISTICS
+	"25006": {1792}, // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
 
 	// The server rolled back the transaction.
-	"40000": {3101},
+	"40000": {3101}, // ER_TRANSACTION_ROLLBACK_DURING_COMMIT
 	"40001": {Deadlock},
 
 	// The syntax is invalid, access is denied, or an object is missing or already exists.
-	"42000": {1044, NoDatabase, 1055, 1064, 1104, 1140, Denied, 1143, 1227, NoSavepoint, 1370, 1461, 1630},
+	"42000": {
+		1044, // ER_DBACCESS_DENIED_ERROR
+		1055, // ER_WRONG_FIELD_WITH_GROUP
+		1064, // ER_PARSE_ERROR
+		1104, // ER_TOO_BIG_SELECT
+		1140, // ER_MIX_OF_GROUP_FUNC_AND_FIELDS
+		1143, // ER_COLUMNACCESS_DENIED_ERROR
+		1227, // ER_SPECIFIC_ACCESS_DENIED_ERROR
+		1370, // ER_PROCACCESS_DENIED_ERROR
+		1461, // ER_MAX_PREPARED_STMT_COUNT_REACHED
+		1630, // ER_FUNC_INEXISTENT_NAME_COLLISION
+		NoDatabase,
+		Denied,
+		NoSavepoint,
+	},
 	"42S01": {TableExists},
-	"42S02": {1051, 1109, NoTable},
-	"42S22": {1054},
+	"42S02": {
+		1051, // ER_BAD_TABLE_ERROR
+		1109, // ER_UNKNOWN_TABLE
+		NoTable,
+	},
+	"42S22": {1054}, // ER_BAD_FIELD_ERROR
 }
 
 // mysqlState returns the SQLSTATE for an error number that the driver reported without one.

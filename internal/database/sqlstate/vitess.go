@@ -20,12 +20,14 @@ const (
 )
 
 var (
-	// vitessOutage matches temporary conditions, such as a failover or resharding.
+	// vitessOutage matches temporary conditions, such as a failover or resharding. The library is
+	// tested with Vitess 24, so check these texts when upgrading. The VT codes are defined in
+	// Vitess's vterrors package.
 	vitessOutage = regexp.MustCompile(strings.Join([]string{
-		`VT15001`,
-		`VT09032`,
-		`VT1400[1-3]`,
-		`code = (Unavailable|Code\(1[78]\))`,
+		`VT15001`,                            // the transaction must be rolled back and retried
+		`VT09032`,                            // a statement followed VT15001 without a ROLLBACK
+		`VT1400[1-3]`,                        // no working connection to a tablet
+		`code = (Unavailable|Code\(1[78]\))`, // 17 is CLUSTER_EVENT, and 18 is READ_ONLY
 		`no healthy tablet`,
 		`is either down or nonexistent`,
 		`operation not allowed in state`,

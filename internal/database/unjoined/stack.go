@@ -16,7 +16,8 @@ const (
 )
 
 // libraries lists substrings of the names of functions that only pass a context along. Their frames
-// are skipped when looking for the user's code.
+// are skipped when looking for the user's code. Update the list when one of this module's packages
+// moves, or warnings will point into that package.
 var libraries = []string{
 	"/idempotency/idempotencytest.",
 	"/idempotency/internal/core/handlerctx.",
@@ -79,6 +80,9 @@ func isLibraryFunction(name string) bool {
 
 // goroutineID returns the current goroutine's number from the first line of its stack trace, which
 // looks like "goroutine 7 [running]".
+//
+// [markerPC] shows only that some handler is running, and the ID tells which one. If the format
+// changed so that goroutines shared an ID, their findings would get mixed up.
 func goroutineID() string {
 	const headerSize = 32
 

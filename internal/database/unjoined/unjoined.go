@@ -2,9 +2,9 @@
 // the event's transaction, usually because they weren't given the message's context.
 //
 // Without that context, only the call stack links a statement to a handler. [Watcher.Watch]
-// therefore runs the handler under a recognizable stack frame, which [Note] searches for. Any
-// findings are kept under the goroutine's ID until the handler returns and Watch reports them. As a
-// result, a statement that lacks the context and runs on another goroutine is never reported.
+// therefore runs the handler under a recognizable stack frame, which [NoteStatement] searches for.
+// Any findings are kept under the goroutine's ID until the handler returns and Watch reports them.
+// As a result, a statement that lacks the context and runs on another goroutine is never reported.
 package unjoined
 
 import (
@@ -62,7 +62,10 @@ type Pool interface {
 // operation is a kind of work that a handler did without the message's context: reading from a
 // pool, writing to a pool, or publishing a message.
 type operation struct {
-	// pool and isWrite describe a statement. For a published message, pool is nil.
+	// isMessage distinguishes a published message from a statement.
+	isMessage bool
+
+	// pool and isWrite describe a statement.
 	pool    Pool
 	isWrite bool
 
@@ -104,12 +107,14 @@ func (w *Watcher) Watch(tx any, handler func(), report func(miss handlerctx.Miss
 	runMarked(handler)
 }
 
-// Note checks a statement that's about to run directly on a pool, and reports whether it found that
-// a handler is running the statement. The handler argument comes from the statement's context, and
-// may be nil.
-func Note(handler *handlerctx.Context, pool Pool, text string) (isInHandler bool) {
+// NoteStatement checks a statement that's about to run directly on a pool, and reports whether it
+// found that a handler is running the statement. The result is also false if sampling skips the
+// search. The handler argument comes from the statement's context, and may be nil.
+func NoteStatement(handler *handlerctx.Context, pool Pool, text string) (isInHandler bool) {
 	if !handler.IsRunning() {
-		return noteByStack(operation{pool: pool}, text)
+		return noteByStack(func() operation {
+			return operation{pool: pool, isWrite: pool.Syntax().Effects(text).Writes}
+		})
 	}
 
 	if pool.Owns(handler.Tx) {
@@ -122,14 +127,17 @@ func Note(handler *handlerctx.Context, pool Pool, text string) (isInHandler bool
 	return true
 }
 
-// NoteMessage is like [Note], but for a message that the outbox doesn't store because the message's
-// context has no transaction.
+// NoteMessage is like [NoteStatement], but for a message that the outbox doesn't store because the
+// message's context has no transaction.
 func NoteMessage(miss handlerctx.Miss) {
-	noteByStack(operation{miss: miss}, "")
+	noteByStack(func() operation {
+		return operation{isMessage: true, miss: miss}
+	})
 }
 
-// noteByStack searches the stack for a watched handler, and adds op to that handler's findings.
-func noteByStack(op operation, text string) (isInHandler bool) {
+// noteByStack searches the stack for a watched handler, and adds an operation to that handler's
+// findings. It calls describe only if it finds a handler, so that other statements aren't parsed.
+func noteByStack(describe func() operation) (isInHandler bool) {
 	isSampled := takeSample()
 	if !isSampled {
 		return false
@@ -145,8 +153,7 @@ func noteByStack(op operation, text string) (isInHandler bool) {
 		return false
 	}
 
-	op.isWrite = op.pool != nil && op.pool.Syntax().Effects(text).Writes
-	addFinding(op, callers)
+	addFinding(describe(), callers)
 	return true
 }
 
@@ -208,7 +215,7 @@ func putFindings(found findings) {
 func reportFindings(found findings, tx any, report func(miss handlerctx.Miss, location string)) {
 	for op, location := range found {
 		switch {
-		case op.pool == nil:
+		case op.isMessage:
 			report(op.miss, location)
 		case op.pool.Owns(tx):
 			report(handlerctx.NoContext, location)

@@ -65,7 +65,7 @@ func BenchmarkNote(b *testing.B) {
 
 func noteAt(depth int) {
 	if depth == 0 {
-		unjoined.Note(nil, pool{}, "select 1")
+		unjoined.NoteStatement(nil, pool{}, "select 1")
 		return
 	}
 	noteAt(depth - 1)
