@@ -46,13 +46,12 @@ func (a *sizeAdvisor) observe(b *batch, members []*Member) (advice string, hasAd
 
 func singleEventAdvice(m *Member) string {
 	hasParallelSubscriber := m.slot != nil
-	isOrdered := m.position != nil
 
 	switch {
 	case !hasParallelSubscriber:
 		return oneByOnePrefix +
 			"its subscriber delivers too few at once, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
-	case isOrdered:
+	case m.isOrdered():
 		return oneByOnePrefix + fixOrderedHandler
 	default:
 		return oneByOnePrefix + "let the subscriber deliver many at once, and " + fixOrderingKeys
@@ -60,8 +59,7 @@ func singleEventAdvice(m *Member) string {
 }
 
 func smallBatchAdvice(m *Member) string {
-	isOrdered := m.position != nil
-	if isOrdered {
+	if m.isOrdered() {
 		return "idempotency: batches stay small, although many events wait; " + fixOrderedHandler
 	}
 	return "idempotency: batches stay small, because events wait for others with their ordering key; " + fixOrderingKeys
@@ -80,7 +78,8 @@ type singleEventStreak struct {
 	hasWaited bool
 }
 
-// add records a batch that has ended. A streak that is broken or complete starts over.
+// add records a batch that has ended. A larger batch resets the streak, and a single event that
+// follows a complete streak begins the next one.
 func (s *singleEventStreak) add(b *batch, events int) {
 	if events > 1 {
 		*s = singleEventStreak{}
@@ -123,7 +122,8 @@ type smallBatchStreak struct {
 	queued int
 }
 
-// add records a batch that has ended. A streak that is broken or complete starts over.
+// add records a batch that has ended. A large batch, or any batch that follows a complete streak,
+// resets the streak without being counted.
 func (s *smallBatchStreak) add(members []*Member) {
 	if len(members) > limits.SmallBatch || s.batches == limits.SmallBatchStreak {
 		*s = smallBatchStreak{}

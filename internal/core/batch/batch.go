@@ -78,7 +78,7 @@ func (r *Runner) Try(h *Handler, m *Member) Result {
 	if err := r.rejoinWhileBlocked(h, m); err != nil {
 		return Result{Err: err}
 	}
-	if m.result.Committed != nil || m.result.Err != nil {
+	if m.result.isFinal() {
 		return m.result
 	}
 	return r.returnToDelivery(ctx, h, m, hasTried)
@@ -109,7 +109,8 @@ func (r *Runner) returnToDelivery(ctx context.Context, h *Handler, m *Member, ha
 }
 
 // join adds the member to a batch, calls onJoined, and blocks until the member has a verdict. The
-// first member to join is responsible for starting the batch.
+// first member to join is responsible for starting the batch. The batch's goroutine sets m.verdict
+// and m.result before it releases the member.
 func (r *Runner) join(h *Handler, m *Member, onJoined func()) {
 	m.verdict = verdictNone
 	m.released.Add(1)
@@ -126,6 +127,7 @@ func (r *Runner) join(h *Handler, m *Member, onJoined func()) {
 			endBatch := func() { r.endBatch(h, b, members) }
 			m.verdict = verdictOnlyMember
 			m.afterAttempt = []func(){endBatch}
+			m.released.Done()
 			return
 		}
 		go r.runBatch(h, b, members)

@@ -74,7 +74,7 @@ type Result struct {
 	Duplicate *event.Record
 
 	// Err means that the event must not run alone. Either the handler committed the transaction
-	// itself and then failed, or the event has to be sent back with [Postpone].
+	// itself and then failed, or the event has to be sent back with [WaitOrPostpone].
 	Err error
 
 	// UnknownCommit is set if the batch's COMMIT got no response.
@@ -83,6 +83,11 @@ type Result struct {
 	// Size is the number of events that shared the transaction, and Took times its phases.
 	Size int
 	Took event.Durations
+}
+
+// isFinal reports whether the delivery has nothing left to wait for, skip or run.
+func (r *Result) isFinal() bool {
+	return r.Committed != nil || r.Err != nil
 }
 
 // verdict says how a member leaves its batch.
@@ -128,6 +133,10 @@ func (m *Member) inviteNext() {
 // already have moved past the event.
 func (m *Member) isRecalled() bool {
 	return m.Deadlines.Ctx.Err() != nil
+}
+
+func (m *Member) isOrdered() bool {
+	return m.position != nil
 }
 
 func (m *Member) hasVerdict() bool {

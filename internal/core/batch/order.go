@@ -16,7 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// errOutOfOrder means that an event has to go back to the subscriber, through [Postpone].
+// errOutOfOrder means that an event has to go back to the subscriber, through [WaitOrPostpone].
 var errOutOfOrder = errors.New("an earlier event with the same ordering key is not settled")
 
 // position is where an event stands among the events with its ordering key. It's what keeps the
@@ -30,7 +30,9 @@ var errOutOfOrder = errors.New("an earlier event with the same ordering key is n
 // such as running alone or being parked, has to wait until the previous event is settled. An event
 // is settled once it and all the events before it have a committed claim or an ack.
 //
-// A nil position means that the event has no earlier event to wait for, and invites none.
+// A nil position means that the event has no earlier event to wait for, and invites none. Such an
+// event is never blocked, so the methods for blocked events (waitToRejoin, rejoinLaterEvents and
+// yieldToOtherKeys) don't check for nil.
 type position struct {
 	arrival *inbound.Arrival
 
@@ -50,9 +52,8 @@ type eventStatus struct {
 	// commit belongs to the latest round that included the event.
 	commit atomic.Pointer[commit]
 
-	// rejoined tells the next event to follow this one into another batch. The value is the
-	// allJoined channel, which the events pass along until the last one to follow closes it.
-	rejoined chan chan struct{}
+	// rejoined tells the next event to follow this one into another batch.
+	rejoined chan rejoinSignal
 
 	// ended is closed when the event is settled, or when the next event should stop waiting for
 	// that. isSettled says which.
@@ -64,6 +65,10 @@ type eventStatus struct {
 	// once one of them has to wait, since more events would only queue up behind it.
 	isKeyBlocked *atomic.Bool
 }
+
+// rejoinSignal is passed along a chain of blocked events as they join another batch. The first
+// event creates it, and the last one closes it.
+type rejoinSignal chan struct{}
 
 // newPosition returns the position of a message that has just arrived, or nil if its subscriber
 // doesn't support invitations.
@@ -77,7 +82,7 @@ func newPosition(arrival *inbound.Arrival) *position {
 		keyQueue: keyQueue,
 		arrival:  arrival,
 		own: &eventStatus{
-			rejoined: make(chan chan struct{}),
+			rejoined: make(chan rejoinSignal),
 			ended:    make(chan struct{}),
 		},
 	}
@@ -93,11 +98,11 @@ func newPosition(arrival *inbound.Arrival) *position {
 	return p
 }
 
-// Postpone waits until an event that failed with err can be retried, parked or dead-lettered
+// WaitOrPostpone waits until an event that failed with err can be retried, parked or dead-lettered
 // without overtaking an earlier event. If an earlier event goes back to the subscriber instead,
-// Postpone sends this one back too and returns true. That isn't a failure, so nothing is logged or
-// counted.
-func Postpone(ctx context.Context, err error) bool {
+// WaitOrPostpone sends this one back too and returns true. That isn't a failure, so nothing is
+// logged or counted.
+func WaitOrPostpone(ctx context.Context, err error) (isPostponed bool) {
 	p := positionOf(ctx)
 
 	// With errOutOfOrder, Try has already waited and given up.
@@ -152,6 +157,7 @@ func (p *position) isFirst() bool {
 	return !p.wasInvited() || p.previous.isSettled.Load()
 }
 
+// wasInvited reports whether an earlier event invited this one. It returns false if p is nil.
 func (p *position) wasInvited() bool {
 	return p != nil && p.previous != nil
 }
@@ -187,7 +193,7 @@ func (p *position) waitUntilFirst(ctx context.Context) bool {
 // waitToRejoin waits until a blocked event may join another batch, which is when the previous event
 // is settled or has joined one itself. It returns false if the event has to go back to the
 // subscriber instead. After joining, the caller must pass allJoined to rejoinLaterEvents.
-func (p *position) waitToRejoin(ctx context.Context) (allJoined chan struct{}, ok bool) {
+func (p *position) waitToRejoin(ctx context.Context) (allJoined rejoinSignal, ok bool) {
 	p.yieldToOtherKeys(ctx)
 
 	select {
@@ -198,16 +204,17 @@ func (p *position) waitToRejoin(ctx context.Context) (allJoined chan struct{}, o
 	}
 
 	// There's no event to follow, so this one creates the channel that later events pass along.
-	return make(chan struct{}), p.isFirst()
+	return make(rejoinSignal), p.isFirst()
 }
 
 // rejoinLaterEvents wakes the events that are blocked behind this one and waits until they have
 // joined too, so that the batch doesn't begin without them.
-func (p *position) rejoinLaterEvents(allJoined chan struct{}) {
+func (p *position) rejoinLaterEvents(allJoined rejoinSignal) {
 	select {
 	case p.own.rejoined <- allJoined:
 		<-allJoined
 	default:
+		// No event is waiting. One that starts waiting later still wakes up when this one ends.
 		close(allJoined)
 	}
 }

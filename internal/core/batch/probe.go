@@ -44,7 +44,8 @@ func probeOf(ctx context.Context) *Probe {
 	return p
 }
 
-// beforeBegin holds a new batch back until it has the size that the test asked for.
+// beforeBegin holds a new batch back until it has the size that the test asked for. With
+// IsImpatient, it also detaches the batch from the previous one.
 func (p *Probe) beforeBegin(q *queue, b *batch) {
 	if p == nil {
 		return

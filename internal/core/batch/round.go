@@ -30,6 +30,9 @@ type round struct {
 // runRounds runs rounds until every member has a verdict or a round fails. One round is usually
 // enough. But if it finds duplicates or events that have to leave, it ends without calling the
 // handler, and another round starts over with the rest.
+//
+// The loop ends because each such round gives a member a verdict, finds a duplicate, or stops
+// depending on a commit.
 func (r *Runner) runRounds(h *Handler, members []*Member, letNextBegin func()) error {
 	endTurn := r.Turns.Take(members[0].Claim.SubscriberID)
 	defer endTurn()
@@ -137,7 +140,8 @@ func selectRound(members []*Member) *round {
 	return rd
 }
 
-// skipDuplicates finishes a round that has no fresh events, and therefore needs no transaction.
+// skipDuplicates finishes a round that has no fresh events, and therefore needs no transaction. If
+// a dependency doesn't commit in time, the members stay undecided for the next round.
 func (rd *round) skipDuplicates() {
 	if rd.waitForDependencies() {
 		rd.finish()
@@ -161,6 +165,7 @@ func (rd *round) admitOrRollBack(ctx context.Context, tx transaction.Tx) (areAdm
 // round can go ahead. Only the refused members leave the batch, or a single parked ordering key
 // would break up every batch until an operator dealt with it.
 func (rd *round) admit() bool {
+	// If a dependency doesn't commit in time, the next round leaves out the events behind it.
 	if !rd.waitForDependencies() {
 		return false
 	}

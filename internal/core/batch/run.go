@@ -98,7 +98,7 @@ func (r *Runner) handleFailure(h *Handler, b *batch, part []*Member, began time.
 		r.logFailure(h, b, part, err)
 	}
 
-	return h.countFailure(part, time.Since(began))
+	return h.narrowSuspects(part, time.Since(began))
 }
 
 // disableBatches makes the handler's events run alone from now on, and logs the reason once.
@@ -133,9 +133,9 @@ func (r *Runner) logFailure(h *Handler, b *batch, part []*Member, err error) {
 	r.Logger.Info("idempotency: batch failed; its events run again in smaller ones", fields)
 }
 
-// countFailure counts a failed part against its members. Those that the search has already delayed
-// too much leave to run alone, and countFailure returns how many stay.
-func (h *Handler) countFailure(part []*Member, took time.Duration) (suspects int) {
+// narrowSuspects counts a failed part against its members. Those that the search has already
+// delayed too much leave to run alone, and narrowSuspects returns how many stay.
+func (h *Handler) narrowSuspects(part []*Member, took time.Duration) (suspects int) {
 	// Every full second counts as another failure, so that the search doesn't sit through a long
 	// timeout over and over.
 	cost := 1 + int(took/time.Second)
@@ -152,7 +152,9 @@ func (h *Handler) countFailure(part []*Member, took time.Duration) (suspects int
 }
 
 // releaseDecided hands the members that have a verdict back to their deliveries, and returns the
-// others. It waits for the members that now run alone, unless they appear to hang.
+// others in their original order, which the search relies on. It waits for the members that can run
+// alone right away, unless they appear to hang, but not for those that are behind an unsettled
+// event.
 func (b *batch) releaseDecided(members []*Member) (remaining []*Member) {
 	attempted := make(chan struct{}, len(members))
 	soloAttempts := 0

@@ -72,7 +72,8 @@ func (c *Calls) CheckAllUsed() error {
 }
 
 // schedule makes call the pending call, unless the handler may already have made it under another
-// operation key. It returns an error if that is still in doubt after [limits.MaxSuspectRuns] runs.
+// operation key. In that case, it only requests a rerun, or returns an error once the handler has
+// run [limits.MaxSuspectRuns] times in total.
 //
 // A handler whose key is random or contains the time would repeat its call on every run. At first,
 // that looks just like a handler that makes several identical calls in no fixed order. To tell the

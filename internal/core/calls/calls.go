@@ -24,7 +24,7 @@ type Client struct {
 
 // Waiter is told what a call is waiting for, so that the wait can be reported.
 type Waiter interface {
-	WaitFor(reason fault.Reason, err error)
+	ReportWait(reason fault.Reason, err error)
 }
 
 // Calls tracks one delivery's calls across the runs of its handler. It isn't safe for concurrent

@@ -55,8 +55,7 @@ func (c *Calls) flushUnmade(ctx context.Context, intent Intent) error {
 			return err
 		}
 
-		_, err := c.Ledger.EndCall(ctx, intent, nil)
-		return err
+		return c.deleteRecord(ctx, intent)
 	})
 }
 

@@ -165,7 +165,7 @@ func (c *Calls) handleFailure(ctx context.Context, call *Pending, callErr error)
 	}
 
 	// Another attempt can follow even an uncertain call, for example if the event can't be parked.
-	c.markMade(call, nil)
+	c.markPossiblyMade(call)
 
 	canRepeat := call.Repeat > 0
 	call.isUncertain = !canRepeat || errors.Is(callErr, fault.ErrUncertain)
@@ -195,9 +195,14 @@ func (c *Calls) saveResponse(ctx context.Context, call *Pending) error {
 	return nil
 }
 
-// markMade remembers a call for the handler's later runs. The response is nil if it's unknown.
+// markMade remembers a call for the handler's later runs.
 func (c *Calls) markMade(call *Pending, response []byte) {
 	c.made[call.ID] = &madeCall{request: call.Request, response: response, lastAskedRun: c.run}
+}
+
+// markPossiblyMade remembers a call that got no response but may have been executed.
+func (c *Calls) markPossiblyMade(call *Pending) {
+	c.markMade(call, nil)
 }
 
 // faultKindOf says who caused an error from Do or Find. That's unclear unless the error is

@@ -61,11 +61,12 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (*Record, error) {
 //
 // ctx is the delivery's context, from which deleteUnmade derives a grace period of its own.
 func (c *Calls) tryBegin(ctx, ledgerCtx context.Context, call *Pending) (record *Record, shouldRetry bool, err error) {
-	_, isUnmade := c.unmade[call.ID]
+	// Check this first, because sendIntent may mark the call as unmade.
+	_, wasUnmade := c.unmade[call.ID]
 	record, err = c.sendIntent(ledgerCtx, call)
 
 	// The record may be our own, left over from an attempt that didn't make the call.
-	mayBeLeftover := err == nil && isUnmade && record != nil
+	mayBeLeftover := err == nil && wasUnmade && record != nil
 	if mayBeLeftover {
 		err = c.deleteUnmade(ctx, call.ID)
 		if err == nil {
@@ -120,7 +121,7 @@ func (c *Calls) shouldPark(waited time.Duration) bool {
 func (c *Calls) reportWait(call *Pending) {
 	err := errors.New("an earlier attempt has no answer, " +
 		"and may be running at the other service until its Timeout has passed")
-	c.Waiter.WaitFor(fault.ReasonOtherSystem, fault.WithCallID(call.ID, err))
+	c.Waiter.ReportWait(fault.ReasonOtherSystem, fault.WithCallID(call.ID, err))
 }
 
 // markUnmade remembers that this attempt didn't make the call, so that its record can be deleted.
@@ -145,10 +146,16 @@ func (c *Calls) deleteUnmade(ctx context.Context, id ID) error {
 	ledgerCtx, cancel := wait.Outlast(ctx, c.Closing, limits.LedgerGrace)
 	defer cancel()
 
-	if _, err := c.Ledger.EndCall(ledgerCtx, intent, nil); err != nil {
+	if err := c.deleteRecord(ledgerCtx, intent); err != nil {
 		return err
 	}
 
 	delete(c.unmade, id)
 	return nil
+}
+
+// deleteRecord deletes a call's record by ending the call without a response.
+func (c *Calls) deleteRecord(ctx context.Context, intent Intent) error {
+	_, err := c.Ledger.EndCall(ctx, intent, nil)
+	return err
 }

@@ -33,6 +33,8 @@ func (r *rewriter) setPrefixes(members []member) {
 	for i := range members {
 		name := r.name(members[i])
 		word := binary.BigEndian.Uint64(name[:wordSize])
+
+		// If the name fills the word, every bit is shifted out and nothing is cleared.
 		pastName := uint64(math.MaxUint64) >> (bitsPerByte * uint(len(name)))
 		members[i].prefix = word &^ pastName
 	}

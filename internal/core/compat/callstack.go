@@ -14,7 +14,9 @@ import (
 // A Retry between our middleware and the handler reruns a failed handler in the same transaction,
 // and only returns the last result. Middleware is just a function, so the stack is the only
 // evidence that a Retry is there. If we stop recognizing it, the writes of a failed run commit
-// along with those of the next run, and nothing is logged.
+// along with those of the next run, and nothing is logged. TestInnerRetry and
+// TestRetryBehindTimeout guard against that, and docs/versions.md lists the supported Watermill
+// versions.
 
 // isRetryCache holds the results of [IsRetry]. It never needs evicting, since it has at most one
 // entry for each pair of call sites in the program.
@@ -38,7 +40,8 @@ func IsRetry(callers [2]uintptr) bool {
 }
 
 // HasInnerRetry reports whether middleware.Retry is on the stack between the caller and outermost.
-// It returns false if outermost isn't on the stack.
+// It returns false if outermost isn't found before the last of the [limits.MaxStackDepth] innermost
+// frames.
 func HasInnerRetry(outermost *runtime.Func) bool {
 	var callers [limits.MaxStackDepth]uintptr
 	depth := runtime.Callers(0, callers[:])

@@ -8,7 +8,7 @@ import (
 // batchHandler returns the batch handler that the message is meant for, or nil if the event has to
 // run alone.
 func (d *delivery) batchHandler() *batch.Handler {
-	if d.Batches == nil {
+	if d.runner.Batches == nil {
 		return nil
 	}
 	return batch.HandlerOf(d.msg.Context())
@@ -25,24 +25,27 @@ func (d *delivery) runInBatch(handler *batch.Handler) attemptResult {
 		Deadlines: &d.Deadlines,
 		Parker:    &d.parker,
 	}
-	result := d.Batches.Try(handler, member)
+	batchResult := d.runner.Batches.Try(handler, member)
+
+	// Other events and batches may be waiting for this attempt, including any call to runAlone.
+	// Release them last, when d.result has the outcome.
 	defer func() {
 		member.Attempted(d.result.Outcome)
 	}()
 
-	d.result.BatchSize = result.Size
-	d.watch.Took = result.Took
-	if result.UnknownCommit != nil {
-		d.unknownCommit = result.UnknownCommit
+	d.result.BatchSize = batchResult.Size
+	d.watch.Took = batchResult.Took
+	if batchResult.UnknownCommit != nil {
+		d.unknownCommit = batchResult.UnknownCommit
 	}
 
 	switch {
-	case result.Committed != nil:
-		return d.finishProcessed(result.Committed, nil)
-	case result.Duplicate != nil:
-		return d.skipDuplicate(result.Duplicate)
-	case result.Err != nil:
-		return failed(fault.Handler, result.Err)
+	case batchResult.Committed != nil:
+		return d.finishProcessed(batchResult.Committed, nil)
+	case batchResult.Duplicate != nil:
+		return d.skipDuplicate(batchResult.Duplicate)
+	case batchResult.Err != nil:
+		return failed(fault.Handler, batchResult.Err)
 	default:
 		return d.runAlone()
 	}

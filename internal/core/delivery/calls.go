@@ -29,6 +29,6 @@ func (d *delivery) attemptWithCall() attemptResult {
 func (d *delivery) closeCalls() {
 	if err := d.calls.Close(d.Ctx); err != nil {
 		const line = "idempotency: cannot save the result of a call; settle it if it is listed as uncertain"
-		d.Logger.Error(line, err, d.Info().Fields())
+		d.runner.Logger.Error(line, err, d.Info().Fields())
 	}
 }

@@ -14,7 +14,8 @@ import (
 
 // classifyFailure works out whether the event or the database caused a transaction to fail.
 // isWitnessAlive comes from [delivery.startWitness], and is nil if no second connection was
-// monitored.
+// monitored. Checking that connection can take [limits.WitnessGrace]. A deadlock is also recorded
+// in d.result.
 func (d *delivery) classifyFailure(tx transaction.Tx, err error, isWitnessAlive func() bool) attemptResult {
 	if errors.Is(err, parked.ErrBehind) {
 		return failed(fault.Message, err)
@@ -54,9 +55,8 @@ func (d *delivery) startWitness(tx transaction.Tx) (isAlive func() bool, stop fu
 // witnessSurvives reports whether the witness is still connected after an outage has had time to
 // reach it. If the wait is canceled, the event gets the benefit of the doubt.
 func (d *delivery) witnessSurvives(isWitnessAlive func() bool) bool {
-	// A server that's shutting down closes its connections one at a time. The first step of a
-	// backoff is simply a sleep with jitter.
-	if !wait.Backoff(d.Ctx, limits.WitnessGrace, 1) {
+	// A server that's shutting down closes its connections one at a time.
+	if !wait.SleepWithJitter(d.Ctx, limits.WitnessGrace) {
 		return false
 	}
 	return isWitnessAlive()
@@ -67,8 +67,9 @@ func (d *delivery) witnessSurvives(isWitnessAlive func() bool) bool {
 // resolveEarlierAttempts rolls back tx and returns the event's error.
 func (d *delivery) resolveEarlierAttempts(tx transaction.Tx) error {
 	d.unknownCommit = nil
+	d.history.ResumeClock(time.Now())
 
-	if err := d.history.Claimed(time.Now()); err != nil {
+	if err := d.history.TakePendingErr(); err != nil {
 		// The transaction holds nothing but the claim, and won't commit even if the rollback fails.
 		_ = transaction.Rollback(d.Ctx, tx)
 		return err

@@ -83,30 +83,30 @@ func (d *delivery) identify() error {
 		d.claim.EventID = known.EventID
 		d.claim.Fingerprint = known.Fingerprint
 		d.plainID = known.EventID
-		d.Tracer.Identified(d.Info(), d.msg, d.plainID)
+		d.runner.Tracer.Identified(d.Info(), d.msg, d.plainID)
 		return nil
 	}
 
 	// The ID is kept even if there's an error, so that a refused event can still be identified.
-	id, err := d.Events.ID(d.msg)
+	id, err := d.runner.Events.ID(d.msg)
 	d.claim.EventID = id.Stored
 	d.plainID = id.Plain
 	if err != nil {
 		return err
 	}
-	d.Tracer.Identified(d.Info(), d.msg, d.plainID)
+	d.runner.Tracer.Identified(d.Info(), d.msg, d.plainID)
 
-	d.claim.Fingerprint, err = d.Events.Fingerprint(d.msg)
+	d.claim.Fingerprint, err = d.runner.Events.Fingerprint(d.msg)
 	return err
 }
 
 // claimEvent asks the store to begin a transaction and claim the event in it. If the event has
 // already been processed, claimEvent returns the existing claim instead of a transaction.
 func (d *delivery) claimEvent(ctx context.Context) (tx transaction.Tx, existing *event.Record, err error) {
-	d.history.Claiming(time.Now())
+	d.history.PauseClock(time.Now())
 
 	d.watch.Measure(ctx, progress.PhaseClaim, nil, func() {
-		tx, existing, err = d.Store.Claim(d.parker.WithGate(ctx), d.claim)
+		tx, existing, err = d.runner.Store.Claim(d.parker.WithGate(ctx), d.claim)
 	})
 	return tx, existing, err
 }
@@ -119,11 +119,11 @@ func (d *delivery) skipDuplicate(existing *event.Record) attemptResult {
 
 	// The retry policy recognizes a conflict, and blames the message for it instead of the
 	// database.
-	if err := d.Events.CheckConflict(d.msg, d.claim.Fingerprint, existing); err != nil {
+	if err := d.runner.Events.CheckConflict(d.msg, d.claim.Fingerprint, existing); err != nil {
 		return failed(fault.Database, err)
 	}
 
-	messages, err := d.Produced.Unpublished(d.Ctx, d.source(), existing)
+	messages, err := d.runner.Produced.PrepareRepublish(d.Ctx, d.source(), existing)
 	if err != nil {
 		return failed(fault.Database, err)
 	}
@@ -149,7 +149,7 @@ func (d *delivery) handleAndCommit(ctx context.Context, tx transaction.Tx) attem
 	end := transaction.Run(d.Ctx, tx, handlerCtx, d, &d.watch)
 
 	end.LogIfCutShort(handlerCtx)
-	d.Tracer.Ended(d.Info(), end.Writes, end.Err == nil)
+	d.runner.Tracer.Ended(d.Info(), end.Writes, end.Err == nil)
 	d.unknownCommit = end.UnknownCommit
 	if end.IsHalfDone {
 		// The claim is committed, so the handler won't run again to use the result of a call.
@@ -177,14 +177,14 @@ func (d *delivery) finishProcessed(handlerCtx *handlerctx.Context, messages []*m
 // finish records a successful delivery. The router then publishes the messages and acks.
 func (d *delivery) finish(outcome event.Outcome, messages []*message.Message) attemptResult {
 	if len(messages) > 0 {
-		d.Produced.HandOver(d.source(), d.msg, messages)
+		d.runner.Produced.HandOver(d.source(), d.msg, messages)
 	} else {
-		d.Redeliveries.Forget(d.claim.Key)
+		d.runner.Redeliveries.Forget(d.claim.Key)
 	}
 
 	// A success ends any outage that no message is still waiting for, except the publisher's.
 	d.watch.StopWaiting()
-	d.Outages.RecordProcessed()
+	d.runner.Outages.RecordProcessed()
 
 	d.result.Outcome = outcome
 	d.result.Produced = len(messages)

@@ -12,31 +12,36 @@ import (
 )
 
 // fail ends the delivery with an error, which it returns for the outer middleware. A dead-letter
-// queue takes the message if there is one, and otherwise the broker redelivers it.
+// queue takes the message if there is one, and otherwise the broker redelivers it. If the event has
+// failed before, fail sleeps for a backoff first.
 func (d *delivery) fail(kind fault.Kind, err error) error {
-	redeliveries, _ := d.Redeliveries.RecordFailure(d.claim.Key, d.arrival.Msg)
-	d.logFailure(err, redeliveries)
+	redeliveries, _ := d.runner.Redeliveries.RecordFailure(d.claim.Key, d.arrival.Msg)
+	if d.arrival.IsAcked() {
+		d.logLost(err)
+	} else {
+		d.logFailure(err, redeliveries)
+	}
 
 	d.result.MayExit = func() bool {
 		return d.arrival.MayExit(d.Ctx)
 	}
 	d.report(failureOutcome(kind, err), err)
 
-	isInsideHandler := d.isInsideHandler()
-	d.arrival.PrepareDeadLetter(d.msg, isInsideHandler)
+	hasHandlerContext := d.hasHandlerContext()
+	d.arrival.PrepareDeadLetter(d.msg, hasHandlerContext)
 
 	// Without a dead-letter queue, the event would otherwise come back in a tight loop.
 	wait.Backoff(d.Ctx, limits.FirstHandlerBackoff, redeliveries)
 
 	if isMiddlewareError(kind, err) {
-		err = d.Wrap(d.claim.Key, err)
+		err = d.runner.Wrap(d.claim.Key, err)
 	}
 	err = fault.Shorten(err)
 
 	// If an outer middleware.Retry calls again, it gets these errors without another attempt. A
 	// half-done error applies to the whole message, whereas a permanent one applies only to this
 	// event.
-	if errors.Is(err, fault.ErrHalfDone) && !isInsideHandler {
+	if errors.Is(err, fault.ErrHalfDone) && !hasHandlerContext {
 		d.arrival.RememberHalfDone(err)
 	}
 	if errors.Is(err, fault.ErrPermanent) && !d.caller.IsRunning() {
@@ -52,14 +57,9 @@ func isMiddlewareError(kind fault.Kind, err error) bool {
 }
 
 // logFailure logs a message's first failure as an error, and any repeats caused by an outer
-// middleware.Retry at info level.
+// middleware.Retry at info level. It sets arrival.HasFailed to tell them apart.
 func (d *delivery) logFailure(err error, redeliveries int) {
-	if d.arrival.IsAcked() {
-		d.logLost(err)
-		return
-	}
-
-	if !d.isInsideHandler() {
+	if !d.hasHandlerContext() {
 		hasFailedBefore := d.arrival.HasFailed.Swap(true)
 		if hasFailedBefore {
 			d.logRepeatedFailure(err)
@@ -73,16 +73,16 @@ func (d *delivery) logFailure(err error, redeliveries int) {
 	}
 
 	const line = "idempotency: event failed; a dead-letter queue takes it, or else the broker redelivers it"
-	d.Logger.Error(line, err, fields)
+	d.runner.Logger.Error(line, err, fields)
 }
 
 func (d *delivery) logRepeatedFailure(err error) {
 	line := "idempotency: event failed again, because other middleware retries it"
-	if d.Policy.Retries > 0 {
+	if d.runner.Policy.Retries > 0 {
 		line += "; WithRetries(0) keeps the attempts from multiplying"
 	}
 
-	d.Logger.Info(line, d.Info().Fields().Add(watermill.LogFields{"err": err.Error()}))
+	d.runner.Logger.Info(line, d.Info().Fields().Add(watermill.LogFields{"err": err.Error()}))
 }
 
 // redeliveryHint returns advice for an event that failed before and wasn't dead-lettered.
@@ -103,5 +103,5 @@ func redeliveryHint(err error) string {
 func (d *delivery) logLost(err error) {
 	const line = "idempotency: event lost, because its message was acked before it was processed; " +
 		"remove middleware.InstantAck"
-	d.Logger.Error(logs.RecordMistake(logs.LostByEarlyAck, line), err, d.Info().Fields())
+	d.runner.Logger.Error(logs.RecordMistake(logs.LostByEarlyAck, line), err, d.Info().Fields())
 }

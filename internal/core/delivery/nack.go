@@ -13,7 +13,7 @@ import (
 // nack returns the message to the broker. The middleware nacks directly rather than returning err,
 // which would make an outer dead-letter queue take a healthy message.
 func (d *delivery) nack(err error) {
-	d.watch.Returning(err)
+	d.watch.ReportNack(err)
 	d.report(event.Returned, err)
 	d.expectRedelivery(err)
 
@@ -24,11 +24,12 @@ func (d *delivery) nack(err error) {
 	}
 
 	// Some brokers redeliver immediately, so back off even if the delivery has been canceled.
-	wait.Backoff(context.Background(), limits.FirstHandlerBackoff, 1)
+	wait.SleepWithJitter(context.Background(), limits.FirstHandlerBackoff)
 
 	// A subscriber may be configured to drop nacked messages, which is only right if the nack came
 	// from the handler.
-	if !wait.IsClosed(d.msg.Nacked()) {
+	isNackedByHandler := wait.IsClosed(d.msg.Nacked())
+	if !isNackedByHandler {
 		inbound.KeepOnNack(d.arrival.Ctx)
 	}
 
@@ -42,17 +43,17 @@ func (d *delivery) nack(err error) {
 // event that has been going back and forth for too long.
 func (d *delivery) expectRedelivery(err error) {
 	isPaused := d.arrival.Pause.IsPaused()
-	_, becameStuck := d.Redeliveries.RecordFailure(d.claim.Key, d.arrival.Msg)
+	_, becameStuck := d.runner.Redeliveries.RecordFailure(d.claim.Key, d.arrival.Msg)
 
 	// The time that an event spends paused is no sign that it's stuck, so discard its history,
 	// including this failure.
 	if isPaused {
-		d.Redeliveries.Forget(d.claim.Key)
+		d.runner.Redeliveries.Forget(d.claim.Key)
 		return
 	}
 
 	if becameStuck && !d.watch.IsWaiting() {
-		d.Logger.Error("idempotency: event goes back to the broker each time", err, d.Info().Fields())
+		d.runner.Logger.Error("idempotency: event goes back to the broker each time", err, d.Info().Fields())
 	}
 
 	// If every redelivery started with all its retries, an event whose retries outlast the broker's
@@ -60,7 +61,7 @@ func (d *delivery) expectRedelivery(err error) {
 	if d.IsRecalled() {
 		hasRetried := d.arrival.HasRetried.Swap(false)
 		if hasRetried {
-			d.Redeliveries.SpendRetry(d.claim.Key)
+			d.runner.Redeliveries.SpendRetry(d.claim.Key)
 		}
 	}
 }

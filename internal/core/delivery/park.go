@@ -13,7 +13,8 @@ import (
 // park stores the failed event in the parking table, so that the router can ack its message.
 //
 // If the event can't be stored, park holds the message for a while and then asks for a whole new
-// attempt, since the handler may have recovered or the ordering key may be free by then.
+// attempt, since the handler may have recovered or the ordering key may be free by then. If it
+// returns neither a retry nor an error, the event is parked or its message is nacked.
 func (d *delivery) park(kind fault.Kind, cause error) (shouldRetry bool, err error) {
 	if errors.Is(cause, fault.ErrHalfDone) {
 		return d.parkHalfDone(kind, cause)
@@ -37,7 +38,8 @@ func (d *delivery) park(kind fault.Kind, cause error) (shouldRetry bool, err err
 
 // parkHalfDone parks an event whose handler committed the claim before it failed. A new attempt or
 // a redelivery would skip the event as a duplicate and hide the failure, so parkHalfDone retries
-// only the parking, and falls back to the dead-letter queue.
+// only the parking, and falls back to the dead-letter queue. It asks for a new attempt only if
+// parking itself demands one.
 func (d *delivery) parkHalfDone(kind fault.Kind, cause error) (shouldRetry bool, err error) {
 	for attempt := d.result.Attempt; ; attempt++ {
 		parkErr := d.tryToPark(kind, cause)
@@ -58,15 +60,15 @@ func (d *delivery) parkHalfDone(kind fault.Kind, cause error) (shouldRetry bool,
 // tryToPark stores the event and tells the listeners. Logging is left to package parking, which
 // limits the rate of its log lines.
 func (d *delivery) tryToPark(kind fault.Kind, cause error) error {
-	logger := d.Logger.With(d.Info().Fields())
+	logger := d.runner.Logger.With(d.Info().Fields())
 	state, err := d.parker.Park(d.Ctx, d.claim, kind, cause, logger)
 	if err != nil {
 		return err
 	}
 
-	d.Produced.TakeBack(d.arrival.Msg)
+	d.runner.Produced.TakeBack(d.arrival.Msg)
 	d.watch.StopWaiting()
-	d.Redeliveries.Forget(d.claim.Key)
+	d.runner.Redeliveries.Forget(d.claim.Key)
 
 	d.result.IsParked = true
 	if state == parked.Behind || state == parked.Unavailable {
@@ -87,7 +89,7 @@ func notParkedError(parkErr, cause error) error {
 
 // holdUnparked holds a message that couldn't be parked, and reports whether to try again.
 func (d *delivery) holdUnparked(parkErr, cause error, attempt int) bool {
-	step := d.Policy.NotParked(&d.history, cause, parked.IsFull(parkErr), attempt, time.Now())
+	step := d.runner.Policy.AfterParkFailure(&d.history, cause, parked.IsFull(parkErr), attempt, time.Now())
 	d.reportWait(step, parkErr)
 	return d.waitForRetry(step, parkErr)
 }

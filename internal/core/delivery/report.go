@@ -11,8 +11,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 )
 
-// Tracer observes the steps of a delivery that don't show in its result. None of its methods return
-// anything, so a tracer can't change what happens to a message.
+// Tracer observes the steps of a delivery that don't show in its result. It must not change what
+// happens to a message, so Handle always has to run the handler.
 type Tracer interface {
 	handlerctx.Tracer
 	inbound.SlowHandlers
@@ -44,7 +44,7 @@ func (d *delivery) report(outcome event.Outcome, err error) {
 	result.IsNested = d.caller.IsRunning()
 	result.IsParkedRetry = d.parker.IsRetry()
 
-	for _, listener := range d.Listeners {
+	for _, listener := range d.runner.Listeners {
 		listener(d.Ctx, result)
 	}
 }
@@ -59,7 +59,8 @@ func (d *delivery) Info() event.Info {
 	}
 }
 
-// Stalled tells the listeners that a step is taking too long. It implements [progress.Subject].
+// Stalled tells the listeners that a step is taking too long. There's no outcome for a stall, so it
+// uses [event.Retried], as for a held message. It implements [progress.Subject].
 func (d *delivery) Stalled(err error) {
 	d.report(event.Retried, err)
 }

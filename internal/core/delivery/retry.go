@@ -20,7 +20,7 @@ import (
 // the next attempt, or ends the delivery and returns the error, if any, for the outer middleware.
 func (d *delivery) handleFailure(kind fault.Kind, cause error) (shouldRetry bool, err error) {
 	// The event has to wait for an earlier one with its ordering key, and will be delivered again.
-	if batch.Postpone(d.Ctx, cause) {
+	if batch.WaitOrPostpone(d.Ctx, cause) {
 		return false, nil
 	}
 
@@ -30,9 +30,15 @@ func (d *delivery) handleFailure(kind fault.Kind, cause error) (shouldRetry bool
 		return false, nil
 	}
 
-	step := d.nextStep(kind, cause)
+	// PostgreSQL only detects a deadlock after deadlock_timeout, which is a second by default.
+	isSlowDeadlock := drivers.IsPostgreSQLDeadlock(cause)
+	if isSlowDeadlock {
+		d.result.IsDeadlock = true
+	}
+
+	step := d.nextStep(kind, cause, isSlowDeadlock)
 	if step.TakeTurns {
-		d.Turns.Begin(d.claim.SubscriberID)
+		d.runner.Turns.Begin(d.claim.SubscriberID)
 	}
 	d.reportWait(step, cause)
 
@@ -43,18 +49,13 @@ func (d *delivery) handleFailure(kind fault.Kind, cause error) (shouldRetry bool
 
 	// If the policy wanted another attempt, the wait was canceled or reached the hold limit.
 	if step.Action == retry.Again {
-		step.Action = retry.GiveUp(step.Fault, cause, d.situation())
+		step.Action = retry.FinalAction(step.Fault, cause, d.situation())
 	}
-	return d.giveUp(step, cause)
+	return d.routeFailure(step, cause)
 }
 
 // nextStep asks the retry policy what should follow the failed attempt.
-func (d *delivery) nextStep(kind fault.Kind, err error) retry.Step {
-	isSlowDeadlock := drivers.IsPostgreSQLDeadlock(err)
-	if isSlowDeadlock {
-		d.result.IsDeadlock = true
-	}
-
+func (d *delivery) nextStep(kind fault.Kind, err error, isSlowDeadlock bool) retry.Step {
 	took := d.watch.Took
 	failure := retry.Failure{
 		Fault:          kind,
@@ -64,7 +65,7 @@ func (d *delivery) nextStep(kind fault.Kind, err error) retry.Step {
 		IsDeadlock:     d.result.IsDeadlock,
 		IsSlowDeadlock: isSlowDeadlock,
 	}
-	return d.Policy.Next(&d.history, failure, d.situation(), time.Now())
+	return d.runner.Policy.Next(&d.history, failure, d.situation(), time.Now())
 }
 
 // situation describes the current state of the delivery to the retry policy.
@@ -77,14 +78,14 @@ func (d *delivery) situation() retry.Situation {
 		CanPark:          d.parker.CanPark(),
 		IsParkedRetry:    d.parker.IsRetry(),
 		HasUnsavedResult: d.unknownCommit != nil || d.calls.HasUnsavedResult(),
-		SpentRetries:     d.Redeliveries.SpentRetries(d.claim.Key),
+		SpentRetries:     d.runner.Redeliveries.SpentRetries(d.claim.Key),
 	}
 }
 
 // reportWait reports what the message is waiting for, if the policy finds that worth logging.
 func (d *delivery) reportWait(step retry.Step, err error) {
 	if step.WaitsFor != "" {
-		d.watch.WaitFor(step.WaitsFor, err)
+		d.watch.ReportWait(step.WaitsFor, err)
 	}
 }
 
@@ -116,10 +117,10 @@ func (d *delivery) waitLong(delay retry.Wait, err error) (shouldRetry bool) {
 func (d *delivery) waitBriefly(delay retry.Wait, err error) (shouldRetry bool) {
 	if delay.UsesRetry {
 		d.arrival.HasRetried.Store(true)
-		d.watch.Retrying(err)
+		d.watch.ReportRetry(err)
 
 		fields := d.Info().Fields().Add(watermill.LogFields{"err": err.Error()})
-		d.Logger.Info("idempotency: handler failed; retrying", fields)
+		d.runner.Logger.Info("idempotency: handler failed; retrying", fields)
 	}
 
 	if !wait.Backoff(d.Ctx, delay.BaseBackoff, delay.Attempt) {
@@ -130,16 +131,16 @@ func (d *delivery) waitBriefly(delay retry.Wait, err error) (shouldRetry bool) {
 	return true
 }
 
-// giveUp sends the message where step says. It asks for another attempt only if the event should
-// have been parked but wasn't.
-func (d *delivery) giveUp(step retry.Step, cause error) (shouldRetry bool, err error) {
+// routeFailure sends the message where step says. It asks for another attempt only if the event
+// should have been parked but wasn't.
+func (d *delivery) routeFailure(step retry.Step, cause error) (shouldRetry bool, err error) {
 	// The handler swallowed a data error, such as a constraint violation, so it may have told its
 	// client that the command was refused. A later retry must not execute the command after all.
 	if fault.IsHiddenRefusal(cause) {
 		cause = fault.Permanent(cause)
 	}
 
-	switch step.Action { //nolint:exhaustive // The default is Return.
+	switch step.Action { //nolint:exhaustive // The default is Nack.
 	case retry.Park:
 		return d.park(step.Fault, cause)
 	case retry.Fail:

@@ -67,7 +67,7 @@ func (r *Runner) Deliver(
 	}
 
 	d := &delivery{
-		Runner:       r,
+		runner:       r,
 		msg:          msg,
 		next:         next,
 		subscription: subscription,
@@ -84,8 +84,8 @@ func (r *Runner) Deliver(
 
 	// An outer middleware.Retry may call again after an error that rules out another attempt.
 	if err := arrival.FinalError(d.eventID); err != nil {
-		isInsideHandler := outer != nil
-		arrival.PrepareDeadLetter(msg, isInsideHandler)
+		hasHandlerContext := outer != nil
+		arrival.PrepareDeadLetter(msg, hasHandlerContext)
 		return nil, err
 	}
 
@@ -94,7 +94,8 @@ func (r *Runner) Deliver(
 	defer batch.Leave(d.Ctx)
 
 	// A tombstone needs no handling, but parking has to be told that it was processed, or it would
-	// report that the message bypassed the middleware.
+	// report that the message bypassed the middleware. It skips tearDown, which would report it as
+	// unprocessed.
 	if r.Events.IsTombstone(msg) {
 		d.parker.EndProcessed()
 		return nil, nil
@@ -117,7 +118,7 @@ func (d *delivery) isClaimedBy(outer *handlerctx.Context) bool {
 // eventID returns the message's event ID for comparisons. It ignores errors, which are reported
 // once an attempt identifies the event.
 func (d *delivery) eventID() string {
-	id, _ := d.Events.ID(d.msg)
+	id, _ := d.runner.Events.ID(d.msg)
 	return id.Stored
 }
 
@@ -151,20 +152,20 @@ func (d *delivery) attemptUntilDone() ([]*message.Message, error) {
 		d.watch.Took = event.Durations{}
 
 		// Count the attempt as running, so that an operator can tell when a pause has taken effect.
-		var result attemptResult
+		var attempted attemptResult
 		d.arrival.Pause.Run(func() {
-			result = d.attemptWithCall()
+			attempted = d.attemptWithCall()
 		})
 
 		// A run of the handler that only requested an external call doesn't count as an attempt.
 		if d.calls.TakeRerunRequest() {
 			continue
 		}
-		if result.err == nil {
-			return result.messages, nil
+		if attempted.err == nil {
+			return attempted.messages, nil
 		}
 
-		shouldRetry, err := d.handleFailure(result.kind, result.err)
+		shouldRetry, err := d.handleFailure(attempted.kind, attempted.err)
 		if !shouldRetry {
 			return nil, err
 		}

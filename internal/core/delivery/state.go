@@ -19,7 +19,7 @@ import (
 // delivery is the state of one message on its way through the middleware. An optional feature keeps
 // its state in its own package, and appears here as one field at most.
 type delivery struct {
-	*Runner
+	runner *Runner
 
 	// Deadlines provides Ctx, the context that spans all the delivery's attempts.
 	inbound.Deadlines
@@ -66,7 +66,7 @@ func (d *delivery) setUp(outer *handlerctx.Context) context.CancelFunc {
 		d.caller = outer
 	}
 
-	deadlines, cancel := d.arrival.Deadlines(d.msg.Context(), d.caller, d.Policy.MaxHold, d.Tracer)
+	deadlines, cancel := d.arrival.Deadlines(d.msg.Context(), d.caller, d.runner.Policy.MaxHold, d.runner.Tracer)
 	d.Deadlines = deadlines
 
 	// A nested handler inherits its caller's parking hooks with the context, and must not use them.
@@ -75,13 +75,13 @@ func (d *delivery) setUp(outer *handlerctx.Context) context.CancelFunc {
 	}
 
 	d.watch = progress.Watch{
-		Outages:       d.Outages,
+		Outages:       d.runner.Outages,
 		Subject:       d,
 		ReceivedAt:    d.arrival.At,
 		IsParkedRetry: d.parker.IsRetry(),
 	}
 	d.calls = calls.Calls{
-		Client:        d.Calls,
+		Client:        d.runner.Calls,
 		Waiter:        &d.watch,
 		CanPark:       d.parker.CanPark(),
 		IsParkedRetry: d.parker.IsRetry(),
@@ -100,9 +100,9 @@ func (d *delivery) isCalledBy(outer *handlerctx.Context) bool {
 	return inbound.IsSameArrival(outer, d.msg.Context())
 }
 
-// isInsideHandler reports whether the message carries the context of any protected handler, whether
-// or not that handler is the direct caller.
-func (d *delivery) isInsideHandler() bool {
+// hasHandlerContext reports whether the message carries the context of any protected handler,
+// whether or not that handler is the direct caller.
+func (d *delivery) hasHandlerContext() bool {
 	return handlerctx.From(d.Ctx) != nil
 }
 
@@ -134,6 +134,6 @@ type attemptResult struct {
 	err  error
 }
 
-func failed(kind fault.Kind, err error) attemptResult {
-	return attemptResult{kind: kind, err: err}
+func failed(fallbackKind fault.Kind, err error) attemptResult {
+	return attemptResult{kind: fallbackKind, err: err}
 }

@@ -53,8 +53,8 @@ func (d *delivery) waitWhilePaused() error {
 // do after a deadlock. Usually it returns at once.
 func (d *delivery) takeTurn() (endTurn func()) {
 	// A nested handler would be waiting for the turn that its own caller holds.
-	if d.isInsideHandler() {
+	if d.hasHandlerContext() {
 		return func() {}
 	}
-	return d.Turns.Take(d.claim.SubscriberID)
+	return d.runner.Turns.Take(d.claim.SubscriberID)
 }

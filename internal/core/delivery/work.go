@@ -25,9 +25,9 @@ func (d *delivery) withTransaction(ctx context.Context, tx transaction.Tx) *hand
 		Msg:     d.msg,
 		Tx:      tx.Raw(),
 		Calls:   &d.calls,
-		Events:  d.Events,
-		Tracer:  d.Tracer,
-		Logger:  d.Logger,
+		Events:  d.runner.Events,
+		Tracer:  d.runner.Tracer,
+		Logger:  d.runner.Logger,
 	}
 }
 
@@ -36,7 +36,7 @@ func (d *delivery) Admit() error {
 	// If the subscriber has lost the message, as in a rebalance, the new consumer may already have
 	// moved past it. Losing the message after this check is safe, because the new consumer then has
 	// to wait for our claim.
-	if d.arrival.IsLost() && !d.isInsideHandler() {
+	if d.arrival.IsLost() && !d.hasHandlerContext() {
 		return inbound.ErrLost
 	}
 
@@ -45,16 +45,16 @@ func (d *delivery) Admit() error {
 	if d.parker.IsOutdated() {
 		return fault.ErrCorrected
 	}
-	if err := d.Events.CheckAge(d.msg, d.plainID, d.parker.Waited()); err != nil {
+	if err := d.runner.Events.CheckAge(d.msg, d.plainID, d.parker.Waited()); err != nil {
 		return err
 	}
 
-	return d.parker.Admit(d.Retention)
+	return d.parker.Admit(d.runner.Retention)
 }
 
 // Handle calls the user's handler.
 func (d *delivery) Handle(handlerCtx *handlerctx.Context) (messages []*message.Message, err error) {
-	d.Tracer.Handle(d.Info(), handlerCtx.Tx, func() {
+	d.runner.Tracer.Handle(d.Info(), handlerCtx.Tx, func() {
 		messages, err = d.next(d.msg)
 	})
 	return messages, err
@@ -68,13 +68,13 @@ func (d *delivery) Prepare(messages []*message.Message) ([]*message.Message, err
 		return nil, errors.New("the message has gone back to the broker")
 	}
 
-	stored, err := d.Produced.Prepare(d.Ctx, d.source(), messages)
+	stored, err := d.runner.Produced.Prepare(d.Ctx, d.source(), messages)
 	if err != nil {
 		return nil, err
 	}
 
 	if d.arrival.IsAcked() {
-		d.Tracer.EarlyAck(d.Info())
+		d.runner.Tracer.EarlyAck(d.Info())
 	}
 	return stored, nil
 }

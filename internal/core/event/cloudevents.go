@@ -58,6 +58,7 @@ func cloudEventAttributes(msg *message.Message, names ...string) (map[string]str
 		return attributes, nil
 	}
 
+	// Older releases found no attributes behind a byte order mark. See preferLegacyBOMID.
 	if hasBOM(msg) && isLegacyBOMMode(msg) {
 		return nil, nil
 	}
@@ -156,6 +157,9 @@ func decodeString(raw json.RawMessage) (string, error) {
 	if err := json.Unmarshal(raw, &value); err != nil {
 		return "", err
 	}
+
+	// A lone surrogate decodes to U+FFFD. This check also rejects a genuine U+FFFD if the string
+	// has any \u escape.
 	if strings.ContainsRune(value, utf8.RuneError) && bytes.Contains(raw, []byte(`\u`)) {
 		return "", errors.New("it contains half of a surrogate pair")
 	}

@@ -47,6 +47,9 @@ func UUIDKey(msg *message.Message) (string, error) {
 
 // FirstKey returns a [KeyFunc] that tries each of fns in order, moving on to the next only if the
 // event ID is missing.
+//
+// If a structured CloudEvent starts with a byte order mark, later functions take precedence over
+// [CloudEventKey], so that the ID matches claims from older releases. See [preferLegacyBOMID].
 func FirstKey(fns ...KeyFunc) KeyFunc {
 	return preferLegacyBOMID(func(msg *message.Message) (string, error) {
 		var errs []error

@@ -81,7 +81,7 @@ func Permanent(err error) error {
 // HiddenRefusal marks an error that the handler swallowed after the database rejected a statement's
 // data. The handler may already have replied that the command was rejected, so the event must not
 // take effect days later. The event still gets its immediate retries, in case it just lost a race,
-// and then fails permanently.
+// and then fails permanently. [IsRefusal] therefore doesn't match this mark. err must not be nil.
 func HiddenRefusal(err error) error {
 	return &markedError{error: err, mark: errHiddenRefusal}
 }

@@ -163,7 +163,12 @@ func (c *Context) Value(key any) any {
 	if value == nil || !compat.IsWatermillSQL(key) {
 		return value
 	}
+	return c.replaceWatermillTx(value)
+}
 
+// replaceWatermillTx substitutes the event's transaction for watermill-sql's, and opens it if it's
+// lazy. It may lock c.mu, so don't look up that transaction inside [withRunningHandler].
+func (c *Context) replaceWatermillTx(value any) any {
 	c.Tracer.TxUsed(c)
 	replacement, err := compat.ReplaceTx(value, OpenTx(c.Tx))
 	if err != nil {

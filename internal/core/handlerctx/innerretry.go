@@ -18,13 +18,16 @@ import (
 //
 // Retry hides the failure from outer middleware. Unless the handler comes from idempotency.Handler,
 // the call stack is therefore the only way to notice. If Watermill changes how Retry waits, or
-// package compat stops recognizing its frames, those writes commit undetected.
+// package compat stops recognizing its frames, those writes commit undetected. TestInnerRetry
+// guards against that.
 
 // Done implements context.Context. Retry calls it while waiting to rerun a handler that has failed,
 // so a call from Retry marks the transaction for rollback.
 func (c *Context) Done() <-chan struct{} {
 	// Skip runtime.Callers and Done itself. Moving this code to a helper would change the count.
 	const skippedFrames = 2
+
+	// Retry waits through a backoff library, so it takes two frames to recognize it.
 	var callers [2]uintptr
 	runtime.Callers(skippedFrames, callers[:])
 

@@ -52,10 +52,11 @@ func (a *directAttempt) startHandler() context.Context {
 	handlerCtx, cancel := a.detachedContext()
 	a.cancel = cancel
 
-	// Pass on a cancellation after the grace period, if there is one. An expired deadline is
-	// ignored, because the handler has its own.
+	// Pass on a cancellation after the grace period, if there is one. A revoked message gets none,
+	// because another consumer already owns it. An expired deadline is ignored, because the handler
+	// has its own.
 	a.stopWatching = context.AfterFunc(d.Ctx, func() {
-		//nolint:contextcheck // Only the broker's context has the cause.
+		//nolint:contextcheck // isRevoked needs d.Ctx's cancellation cause, which handlerCtx lacks.
 		if a.hasGracePeriod && !isRevoked(d.Ctx) {
 			wait.Sleep(handlerCtx, limits.ShutdownGrace)
 		}

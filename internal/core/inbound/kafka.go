@@ -16,6 +16,7 @@ import (
 // Watermill's own subscriber only ever passes its keys to context.WithValue, so we have to read
 // them from package context's private fields. If Go changes those fields, nothing is found, and
 // events parked from that subscriber lose their record key and position.
+// TestParkingTakesKeysAndContextFromTheSubscriber guards against that.
 func KafkaKeyType(ctx context.Context) reflect.Type {
 	if keyType := reflect.TypeOf(ctx.Value(contract.KafkaKey{})); IsKafkaKey(keyType) {
 		return keyType

@@ -20,7 +20,10 @@ import (
 // Router.AddMiddleware doesn't lock the middleware list, and each handler reads the list in its own
 // goroutine as it starts. We therefore wait until one handler has read the list before appending
 // for the next. If Watermill changes when the list is read, other middleware could end up inside
-// the transaction.
+// the transaction. TestInstall guards against that.
+//
+// For each handler, the subscriber decorator calls prepareForNextHandler, Subscribe calls
+// expectListRead, and the handler's goroutine calls applyCopy, which lets the next handler proceed.
 //
 // The fields need no mutex, because the router starts one handler at a time under its own lock.
 // Only activeCopy and listRead change in the handlers' goroutines.
@@ -109,7 +112,7 @@ func (m *innermost) waitForPreviousHandler() {
 		// router never starts its goroutine.
 		select {
 		case <-m.listRead:
-		case <-time.After(limits.HandlerStart):
+		case <-time.After(limits.HandlerStartTimeout):
 		}
 	}
 	m.previousStopped = nil

@@ -26,9 +26,11 @@ type installation struct {
 	// idle tracks the handlers that haven't received an event yet.
 	idle produced.Idle
 
-	// leftOut and noCoverage deal with the handlers that aren't protected.
-	leftOut    leftOutMessages
-	noCoverage noCoverageNotice
+	// leftOutMessages identifies the messages of handlers that aren't protected.
+	leftOutMessages leftOutMessages
+
+	// noCoverageNotice is logged, if it's due, when such a message arrives.
+	noCoverageNotice noCoverageNotice
 
 	// readers tells a [goChannelGuard] whether a topic's handlers have stopped.
 	readers topicReaders
@@ -36,7 +38,8 @@ type installation struct {
 	// searchBudget limits how long the search for renamed handlers' claims delays the startup.
 	searchBudget searchBudget
 
-	// selections has an entry for each call to Install.
+	// selections has an entry for each call to Install. It needs no lock, because it's read-only
+	// once the router's plugins have run.
 	selections []selection
 
 	// parkingIDs is where package parking records the subscriber IDs that its subscribers are using
@@ -71,7 +74,7 @@ func (in *installation) covers(handler string) bool {
 // for it, and otherwise the ID from the options. The ID is reserved for owner; see
 // [Installer.idOwner].
 func (in *installation) register(handler, owner string, tags map[string]parked.Tag) error {
-	if tag := tags[handler]; hasOwnID(tag) {
+	if tag := tags[handler]; isTagged(tag) {
 		return in.registerTagged(handler, owner, tag)
 	}
 

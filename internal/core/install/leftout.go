@@ -18,7 +18,7 @@ import (
 func (in *installation) markLeftOut(msg *message.Message) {
 	ctx := handlerctx.WithoutHandler(msg.Context())
 	msg.SetContext(handlerctx.WithScope(ctx, handlerctx.LeftOut))
-	in.leftOut.add(msg)
+	in.leftOutMessages.add(msg)
 }
 
 // leftOutMessages remembers the messages that were delivered to handlers that an installation
@@ -60,7 +60,7 @@ func (in *installation) updateNoCoverageNotice(router *message.Router, initialHa
 	// HandlerNames includes handlers added after router.Run, but it reads private fields and may
 	// find nothing. Listing a handler twice is harmless.
 	handlers := append(compat.HandlerNames(router), initialHandlers...)
-	in.noCoverage.isDue.Store(!slices.ContainsFunc(handlers, in.covers))
+	in.noCoverageNotice.isDue.Store(!slices.ContainsFunc(handlers, in.covers))
 }
 
 func (n *noCoverageNotice) logIfDue(logger watermill.LoggerAdapter) {

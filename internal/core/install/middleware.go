@@ -43,7 +43,7 @@ func (in *installation) middleware(next message.HandlerFunc) message.HandlerFunc
 		// The router puts a named handler's name in the context, so if it's missing, we assume that
 		// outer middleware has replaced the context. That's only harmless if the handler is known
 		// to be left out.
-		if handler == "" && !in.leftOut.has(msg) {
+		if handler == "" && !in.leftOutMessages.has(msg) {
 			return nil, in.installer.holdWithoutContext()
 		}
 		if handler != "" && in.covers(handler) {

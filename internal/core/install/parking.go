@@ -14,8 +14,8 @@ import (
 // ask the router's other middlewares.
 func (s *subscription) findParkingHost(tag parked.Tag) (*parked.Host, error) {
 	// parking.Wrap has no tag until it knows its handler's subscriber ID.
-	if !hasOwnID(tag) {
-		return s.hostForOwnHandler()
+	if !isTagged(tag) {
+		return s.hostForUntaggedHandler()
 	}
 
 	for handler, handlerTag := range parkingTags(s.router) {
@@ -26,9 +26,9 @@ func (s *subscription) findParkingHost(tag parked.Tag) (*parked.Host, error) {
 	return nil, nil
 }
 
-// hostForOwnHandler returns the host for a subscriber from parking.Wrap. Several handlers may share
-// that subscriber, so we identify the handler by s, which belongs to exactly one.
-func (s *subscription) hostForOwnHandler() (*parked.Host, error) {
+// hostForUntaggedHandler returns the host for a subscriber from parking.Wrap. Several handlers may
+// share that subscriber, so we identify the handler by s, which belongs to exactly one.
+func (s *subscription) hostForUntaggedHandler() (*parked.Host, error) {
 	handler, ok := s.findHandler()
 	if !ok {
 		return nil, nil
@@ -77,7 +77,8 @@ func (in *installation) hostForTaggedHandler(handler string, tag parked.Tag) (*p
 }
 
 // registerTagged gives a handler the subscriber ID that was passed to parking.Subscriber, unless
-// the options contradict it.
+// the options contradict it. The ID is reserved for owner, which is the handler's name unless
+// several handlers share the ID on purpose; see [Installer.idOwner].
 func (in *installation) registerTagged(handler, owner string, tag parked.Tag) error {
 	if err := in.installer.CheckParkingID(handler, tag.SubscriberID); err != nil {
 		return err
@@ -95,7 +96,7 @@ func (in *installation) newHost(defaultID string) *parked.Host {
 	}
 }
 
-// hasOwnID reports whether tag comes from parking.Subscriber, which is given a subscriber ID.
-func hasOwnID(tag parked.Tag) bool {
+// isTagged reports whether tag comes from parking.Subscriber, which is given a subscriber ID.
+func isTagged(tag parked.Tag) bool {
 	return tag != parked.Tag{}
 }

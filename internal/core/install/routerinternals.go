@@ -73,9 +73,7 @@ func (d *decorator) wrapSubscriber(sub message.Subscriber) (message.Subscriber, 
 			"so messages could reach the wrong publisher; use a version from docs/versions.md", fault.ErrSetup)
 	}
 
-	d.installation.innermost.prepareForNextHandler()
-	d.installation.completeStartup(d.router, d.initialHandlers)
-	d.installation.updateNoCoverageNotice(d.router, d.initialHandlers)
+	d.beforeHandlerStart()
 
 	s := &subscription{
 		Subscriber:   sub,
@@ -86,6 +84,14 @@ func (d *decorator) wrapSubscriber(sub message.Subscriber) (message.Subscriber, 
 	d.pendingPublisher = nil
 	d.expectsSubscriber = false
 	return s, nil
+}
+
+// beforeHandlerStart does the setup that has to follow the router's plugins. It blocks until the
+// previous handler has read the middleware list.
+func (d *decorator) beforeHandlerStart() {
+	d.installation.innermost.prepareForNextHandler()
+	d.installation.completeStartup(d.router, d.initialHandlers)
+	d.installation.updateNoCoverageNotice(d.router, d.initialHandlers)
 }
 
 // findHandler returns the name of the handler that s belongs to. Watermill only reveals the name in

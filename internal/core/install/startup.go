@@ -15,7 +15,8 @@ import (
 )
 
 // Each call to Install adds its own plugin to the router. While those plugins run, they find each
-// other's installations in registry.starting.
+// other's installations in registry.starting. Those pointers are weak, and it's the router's
+// decorators that keep an installation alive.
 
 // ensureInstallation returns this Installer's installation on a router that is starting, and
 // creates it if necessary. It also returns the installations of all middlewares on that router so
@@ -37,14 +38,14 @@ func (i *Installer) ensureInstallation(router *message.Router) (own *installatio
 
 	// The entry is normally removed when the first handler starts, but that never happens if
 	// another plugin fails.
-	runtime.AddCleanup(router, func(key weak.Pointer[message.Router]) { removeStartingRouter(key) }, key)
+	runtime.AddCleanup(router, func(key weak.Pointer[message.Router]) { takeInstallations(key) }, key)
 
 	return own, append(all, own)
 }
 
-// removeStartingRouter removes a starting router from the registry and returns its installations.
+// takeInstallations removes a starting router from the registry and returns its installations.
 // Later calls for the same router return nil.
-func removeStartingRouter(router weak.Pointer[message.Router]) []*installation {
+func takeInstallations(router weak.Pointer[message.Router]) []*installation {
 	registry.mu.Lock()
 	defer registry.mu.Unlock()
 
@@ -67,7 +68,7 @@ func startingInstallationsLocked(router weak.Pointer[message.Router]) []*install
 
 // abortStartup releases the subscriber IDs of all middlewares on a router that won't start.
 func abortStartup(router *message.Router) {
-	for _, in := range removeStartingRouter(weak.Make(router)) {
+	for _, in := range takeInstallations(weak.Make(router)) {
 		in.handlers.release()
 	}
 }
@@ -77,7 +78,7 @@ func abortStartup(router *message.Router) {
 // before router.Run.
 func (in *installation) completeStartup(router *message.Router, initialHandlers []string) {
 	// Only the first caller gets the installations, so these lines are logged once per router.
-	installations := removeStartingRouter(weak.Make(router))
+	installations := takeInstallations(weak.Make(router))
 	if len(installations) > 0 {
 		in.logLeftOutHandlers(initialHandlers, installations)
 		in.logUnknownIsolatedIDs()

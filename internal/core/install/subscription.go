@@ -46,19 +46,17 @@ type subscription struct {
 //
 //nolint:contextcheck // Messages and background jobs have their own contexts.
 func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
-	in := s.installation
-
 	// The subscription ends when subscribing fails, ctx is canceled or the broker closes its
 	// channel. Each of those calls release, and only the first call counts.
-	release := in.retain(topic)
-	in.readers.add(ctx, topic)
+	release := s.installation.retain(topic)
+	s.installation.readers.add(ctx, topic)
 
 	// The lookup can fail, for example if another plugin has wrapped the subscriber. The handler is
 	// then still protected, but misses the steps that need its name up front.
 	handler, isFound := s.findHandler()
 	if isFound {
 		ctx = s.prepareHandler(ctx, handler, topic)
-	} else if in.installer.MayPause {
+	} else if s.installation.installer.MayPause {
 		s.logCannotPause(topic)
 	}
 
@@ -68,7 +66,9 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 		return nil, err
 	}
 
-	in.innermost.expectListRead(ctx)
+	// The router only starts a handler that has subscribed, so a failure above leaves no read to
+	// wait for.
+	s.installation.innermost.expectListRead(ctx)
 	if isFound {
 		s.checkPredecessors(ctx, handler, topic)
 	}
@@ -78,7 +78,7 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 	s.onClose = append(s.onClose, beginShutdown)
 
 	// A handler that wasn't found may be covered, so it gets the guard too.
-	if !isFound || in.covers(handler) {
+	if !isFound || s.installation.covers(handler) {
 		s.guardGoChannel(shutdown.Closing)
 	}
 
@@ -174,7 +174,7 @@ func (s *subscription) subscribeInner(ctx context.Context, topic string) (<-chan
 	ctx, stopHosting := parked.WithHost(ctx, s.findParkingHost)
 	defer stopHosting()
 
-	ctx = context.WithValue(ctx, contract.MistakeKey{}, logs.MistakeOfSubscriber)
+	ctx = context.WithValue(ctx, contract.MistakeKey{}, logs.RecordSubscriberMistake)
 	return pause.Subscribe(ctx, s.Subscriber, topic)
 }
 
@@ -187,13 +187,12 @@ func (s *subscription) forward(
 	received <-chan *message.Message,
 	out chan<- *message.Message,
 ) {
-	in := s.installation
 	for msg := range received {
-		if in.covers(message.HandlerNameFromCtx(msg.Context())) {
+		if s.installation.covers(message.HandlerNameFromCtx(msg.Context())) {
 			inbound.Receive(ctx, s, shutdown, msg)
 		} else {
-			in.noCoverage.logIfDue(in.installer.Logger)
-			in.markLeftOut(msg)
+			s.installation.noCoverageNotice.logIfDue(s.installation.installer.Logger)
+			s.installation.markLeftOut(msg)
 		}
 		out <- msg
 	}

@@ -64,7 +64,7 @@ func NewFailures(log FailureLog, logger watermill.LoggerAdapter) *Failures {
 	return &Failures{
 		log:         log,
 		logger:      logger,
-		activeSaves: make(chan struct{}, limits.MaxSaving),
+		activeSaves: make(chan struct{}, limits.MaxConcurrentSaves),
 	}
 }
 

@@ -41,9 +41,9 @@ const (
 	// limits reset within an hour.
 	MaxRetryAfter = time.Hour
 
-	// MaxUnclear is how long an ambiguous error is blamed on the database before it's blamed on the
-	// handler. A failover takes less time than this.
-	MaxUnclear = time.Minute
+	// UnclearErrorTimeout is how long an ambiguous error is blamed on the database before it's
+	// blamed on the handler. A failover takes less time than this.
+	UnclearErrorTimeout = time.Minute
 
 	// MaxParkedHold is how long the retry of a parked event can take, including the failed attempt,
 	// before a database error sends the event back to the parking table. A serialization failure or
@@ -77,10 +77,10 @@ const (
 	// events rarely arrive together.
 	ManyFailures = 10
 
-	// ManyUnused is how many events a handler can process without using its transaction before
-	// that's logged. It allows for a correct handler that ignores some events, but is low enough to
-	// reach in a manual test.
-	ManyUnused = 100
+	// UnusedTxThreshold is how many events a handler can process without using its transaction
+	// before that's logged. It allows for a correct handler that ignores some events, but is low
+	// enough to reach in a manual test.
+	UnusedTxThreshold = 100
 
 	// ManyDuplicates is how many duplicates in a row suggest that a whole topic is being replayed.
 	// Brokers redeliver fewer than this after most crashes.
@@ -114,7 +114,8 @@ const (
 	WitnessGrace = time.Second
 
 	// MinWitnessed is how many losses the witness must survive before the event is blamed. Without
-	// a minimum, a coincidence could fail an event whose handler takes most of [MaxUnclear].
+	// a minimum, a coincidence could fail an event whose handler takes most of
+	// [UnclearErrorTimeout].
 	MinWitnessed = 3
 )
 
@@ -124,9 +125,9 @@ const (
 	// in the background. A database that isn't busy needs less time.
 	SaveWait = 500 * time.Millisecond
 
-	// MaxSaving limits concurrent saves, and with them memory and connections. Additional failed
-	// events have to wait.
-	MaxSaving = 32
+	// MaxConcurrentSaves limits concurrent saves, and with them memory and connections. Additional
+	// failed events have to wait.
+	MaxConcurrentSaves = 32
 
 	// MaxErrorText is the maximum length of an error message, in bytes. PoisonQueue copies the
 	// message into a header of the dead letter. Google Pub/Sub allows 1,024 bytes there, and
@@ -210,9 +211,9 @@ const (
 
 // Startup.
 const (
-	// HandlerStart limits the wait for the goroutine of a handler that was stopped right after it
-	// subscribed. If another decorator has failed, the router never starts that goroutine.
-	HandlerStart = 5 * time.Second
+	// HandlerStartTimeout limits the wait for the goroutine of a handler that was stopped right
+	// after it subscribed. If another decorator has failed, the router never starts that goroutine.
+	HandlerStartTimeout = 5 * time.Second
 
 	// PredecessorSearch is how long a starting router can spend looking for claims that its
 	// handlers left under earlier subscriber IDs. A handler that already has claims needs only one
@@ -293,7 +294,7 @@ const (
 
 	// OrphanedAfter is the age at which unpublished messages are considered abandoned. It's twice
 	// as long as a handler tries to publish its own messages by default.
-	OrphanedAfter = 30 * time.Minute
+	OrphanedAfter = 2 * DefaultMaxHold
 )
 
 // Retention.

@@ -29,10 +29,10 @@ func RecordMistake(label Label, line string) string {
 	return line
 }
 
-// MistakeOfSubscriber implements contract.MistakeFunc, which the broker modules use to report
+// RecordSubscriberMistake implements contract.MistakeFunc, which the broker modules use to report
 // mistakes. Earlier releases of those modules pass a whole log line rather than a label, so it
 // takes the text up to the first semicolon as the label.
-func MistakeOfSubscriber(text string) string {
+func RecordSubscriberMistake(text string) string {
 	label, _, _ := strings.Cut(strings.TrimPrefix(text, "idempotency: "), ";")
 	return RecordMistake(Label(label), text)
 }

@@ -27,6 +27,8 @@ func (t *Tracker) runScheduledDeletion() {
 	defer cancel()
 
 	_, err := t.deletePublished(ctx)
+
+	// isDeletionScheduled allows only one run at a time, so lastDeleteFailed needs no lock.
 	if err != nil && !t.lastDeleteFailed {
 		const line = "idempotency: published messages are still stored; trying to delete them until it succeeds"
 		t.Logger.Error(line, err, nil)
@@ -69,6 +71,8 @@ type deletionPlan struct {
 	fresh   []event.Key
 	retries []event.Key
 
+	// onIntercepted has the callbacks for messages that never reached the publisher, which is only
+	// known after the ack.
 	onIntercepted []func()
 
 	// isPublishing reports whether any publication is still in progress.
@@ -96,7 +100,9 @@ func (p *publications) beginDeletion() deletionPlan {
 			plan.retries = append(plan.retries, key)
 		case status == statusInProgress:
 			plan.isPublishing = true
-		default:
+		case status == statusPublished || status == statusUnseen:
+			// Unseen messages count as published after the ack, since other middleware may have
+			// replaced, dropped or published them on purpose.
 			if status == statusUnseen && pub.onIntercepted != nil {
 				plan.onIntercepted = append(plan.onIntercepted, pub.onIntercepted)
 			}

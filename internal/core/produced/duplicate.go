@@ -14,13 +14,17 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// Unpublished returns the stored messages that the router still has to publish for a duplicate
+// PrepareRepublish returns the stored messages that the router still has to publish for a duplicate
 // event. If they can't be published, it returns [fault.ErrUnpublishable] so that a dead-letter
 // queue takes the event, which would otherwise block the events behind it.
 //
 // It blocks while another delivery is publishing the messages, and backs off if the event keeps
-// being redelivered.
-func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Record) ([]*message.Message, error) {
+// being redelivered. It strips the stored topic from record.Produced in place.
+func (t *Tracker) PrepareRepublish(
+	ctx context.Context,
+	from Source,
+	record *event.Record,
+) ([]*message.Message, error) {
 	if len(record.Produced) == 0 {
 		return nil, nil
 	}

@@ -9,8 +9,8 @@
 //  3. [Tracker.Publish] retries until the publisher accepts them. This step requires Install.
 //  4. Once the router has acked the event, the stored messages are deleted in the background.
 //
-// Messages that remain stored are published when the event is redelivered ([Tracker.Unpublished]),
-// or else by a background job ([Tracker.Recover]).
+// Messages that remain stored are published when the event is redelivered
+// ([Tracker.PrepareRepublish]), or else by a background job ([Tracker.Recover]).
 package produced
 
 import (

@@ -20,7 +20,7 @@ type publications struct {
 	byEvent map[event.Key]*publication
 
 	// byFirstMessage finds a publication in progress even if other middleware has replaced the
-	// contexts of its messages.
+	// contexts of its messages. beginDeletion removes the entries that have ended.
 	byFirstMessage map[*message.Message]*publication
 }
 
@@ -38,6 +38,7 @@ func (p *publications) put(key event.Key, pub *publication) {
 }
 
 // putIfAbsent adds pub unless the event already has a publication, and reports whether it did.
+// Unlike put, it never makes room by forgetting other events.
 func (p *publications) putIfAbsent(key event.Key, pub *publication) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -141,8 +142,13 @@ type publication struct {
 	// reached [Tracker.Publish], which means that other middleware intercepted them.
 	onIntercepted func()
 
+	// hasTriedDelete is set by the first deletion pass that includes the event. Later passes retry
+	// until isDeleted is set.
 	hasTriedDelete bool
-	isDeleted      bool
+
+	// isDeleted is set once the store has deleted the messages. The next pass forgets the
+	// publication.
+	isDeleted bool
 }
 
 // publicationStatus says what has happened to a publication's messages.

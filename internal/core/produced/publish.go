@@ -26,7 +26,7 @@ func (t *Tracker) Publish(publisher message.Publisher, topic string, messages []
 		return publisher.Publish(topic)
 	}
 
-	from, ok := t.handoverOf(messages[0].Context())
+	handedOver, ok := t.handoverOf(messages[0].Context())
 	if !ok {
 		t.publications.markNotIntercepted(messages)
 		return publisher.Publish(topic, messages...)
@@ -34,13 +34,13 @@ func (t *Tracker) Publish(publisher message.Publisher, topic string, messages []
 
 	// Record the result here rather than infer it from the ack. Other middleware may have acked
 	// already, and another publisher decorator may swallow an error or a panic.
-	t.publications.report(from.publication, statusInProgress)
+	t.publications.report(handedOver.publication, statusInProgress)
 	result := statusUnpublished
 	defer func() {
-		t.publications.report(from.publication, result)
+		t.publications.report(handedOver.publication, result)
 	}()
 
-	err := t.sendWithRetries(from.Source, func() error {
+	err := t.sendWithRetries(handedOver.Source, func() error {
 		return publisher.Publish(topic, deepCopies(messages)...)
 	})
 	if err != nil {
@@ -48,7 +48,7 @@ func (t *Tracker) Publish(publisher message.Publisher, topic string, messages []
 	}
 	result = statusPublished
 
-	from.Watch.Outages.RecordPublished()
+	handedOver.Watch.Outages.RecordPublished()
 	return nil
 }
 
@@ -70,10 +70,13 @@ func (t *Tracker) handoverOf(ctx context.Context) (*handover, bool) {
 // sendWithRetries calls send until it succeeds, MaxHold has passed or the router shuts down. It
 // learns of a shutdown from the consumed message's context, because the router may not close the
 // publisher until all messages are finished.
+//
+// It doesn't retry for a parked event or after [ErrMaybeDropped]. Once MaxHold has passed, it
+// leaves the error in t.unpublishable, so that [Tracker.backOffOrGiveUp] fails the redelivery.
 func (t *Tracker) sendWithRetries(from Source, send func() error) (err error) {
 	from.Watch.Resume()
 	defer func() {
-		from.Watch.StopPublishing(err)
+		from.Watch.ReportPublishEnded(err)
 	}()
 
 	began := time.Now()
@@ -100,7 +103,7 @@ func (t *Tracker) sendWithRetries(from Source, send func() error) (err error) {
 		}
 
 		if held >= limits.NoticeableWait {
-			from.Watch.WaitFor(fault.ReasonPublisher, err)
+			from.Watch.ReportWait(fault.ReasonPublisher, err)
 		}
 		if !wait.Backoff(from.Arrival.Ctx, limits.FirstBackoff, attempt) {
 			return err

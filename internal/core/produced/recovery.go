@@ -46,9 +46,9 @@ type recovery struct {
 	publishTopic string
 	closing      <-chan struct{}
 
-	// logged holds the events whose messages couldn't be published, so that each is logged only
-	// once.
-	logged map[event.Key]bool
+	// failedEvents holds the events whose messages couldn't be published, so that each is logged
+	// only once.
+	failedEvents map[event.Key]bool
 
 	// orphans marks the origins whose messages have no known owner. This handler must not publish
 	// them, so it skips their events without looking them up.
@@ -84,7 +84,7 @@ func (t *Tracker) Recover(
 		source:       origin{subscriberID: subscriberID, topic: message.SubscribeTopicFromCtx(ctx)},
 		publishTopic: message.PublishTopicFromCtx(ctx),
 		closing:      closing,
-		logged:       make(map[event.Key]bool),
+		failedEvents: make(map[event.Key]bool),
 		orphans:      make(map[origin]bool),
 	}
 	return r.start() //nolint:contextcheck // Recovery outlasts the message.
@@ -140,7 +140,7 @@ func (r *recovery) publishLeftovers(ctx context.Context) error {
 // events that are old enough to be orphaned. It can return events together with an error.
 func (r *recovery) findLeftovers(ctx context.Context) ([]event.Claim, error) {
 	// Events that couldn't be published are found again, and must not crowd out the rest.
-	limit := limits.LeftoversBatch + len(r.logged)
+	limit := limits.LeftoversBatch + len(r.failedEvents)
 
 	// Another instance may still be publishing the messages of a more recent event.
 	minAge := r.MaxHold + limits.LeftoversInterval
@@ -175,13 +175,12 @@ func (r *recovery) publishEvents(ctx context.Context, claims []event.Claim) erro
 
 		err := r.publishRecord(record)
 		if err == nil {
-			delete(r.logged, claim.Key)
+			delete(r.failedEvents, claim.Key)
 			continue
 		}
 
-		if !r.logged[claim.Key] {
-			r.logged[claim.Key] = true
-			r.orphans[from] = errors.Is(err, errOrphaned)
+		isFirstFailure := r.recordFailure(claim.Key, from, err)
+		if isFirstFailure {
 			publishErrs = errors.Join(publishErrs, fmt.Errorf("event %q: %w", claim.Key, err))
 		}
 	}
@@ -192,6 +191,17 @@ func (r *recovery) publishEvents(ctx context.Context, claims []event.Claim) erro
 		r.Logger.Error(notRecoveredLogLine, publishErrs, r.logFields())
 	}
 	return lookupErr
+}
+
+// recordFailure remembers an event's first failure, and whether its origin is orphaned.
+func (r *recovery) recordFailure(key event.Key, from origin, err error) (isFirstFailure bool) {
+	if r.failedEvents[key] {
+		return false
+	}
+
+	r.failedEvents[key] = true
+	r.orphans[from] = errors.Is(err, errOrphaned)
+	return true
 }
 
 // publishRecord publishes one event's stored messages. It does nothing if they're gone by now, or

@@ -53,7 +53,8 @@ type hold struct {
 	returnedAt time.Time
 
 	// holders counts the deliveries and batches that have the event. It's zero while the event is
-	// back at the broker.
+	// back at the broker. It's also zero between [endingDone] and publishing, when a sweep may
+	// forget the hold unless returnedAt is recent.
 	holders int
 }
 
@@ -85,6 +86,10 @@ func (h *Holds) AddUnidentified(err error) (remove func()) {
 	return func() {
 		h.release(holds, endingReturned)
 	}
+}
+
+func (h *Holds) isEmpty() bool {
+	return !h.hasEvents.Load()
 }
 
 // acquire adds a holder to each event's hold. Events that don't have a hold yet get one that starts

@@ -15,6 +15,7 @@ import (
 )
 
 // These are the phases of an attempt. Each value completes the log line "messages wait for ...".
+// Waiting for a publisher is measured too, with [fault.ReasonPublisher] as its phase.
 const (
 	PhaseClaim   fault.Reason = "another delivery of the same event, or for a connection"
 	PhaseCall    fault.Reason = "a call to another service"
@@ -117,7 +118,7 @@ func (w *Watch) reportStall(phase fault.Reason) {
 	}
 
 	err := fmt.Errorf("it takes longer than %v", limits.NoProgress)
-	w.reportWait(reason, err, fields)
+	w.reportWaitWithFields(reason, err, fields)
 
 	// An event that is waiting for its publisher has already been reported as processed.
 	if phase != fault.ReasonPublisher {

@@ -54,10 +54,10 @@ type Watch struct {
 	ending ending
 }
 
-// WaitFor reports that the message is waiting for the given reason. Only the first message of an
+// ReportWait reports that the message is waiting for the given reason. Only the first message of an
 // outage is logged.
-func (w *Watch) WaitFor(reason fault.Reason, err error) {
-	w.reportWait(reason, err, watermill.LogFields{})
+func (w *Watch) ReportWait(reason fault.Reason, err error) {
+	w.reportWaitWithFields(reason, err, watermill.LogFields{})
 }
 
 // IsWaiting reports whether the message is counted in an outage.
@@ -86,7 +86,7 @@ func (w *Watch) StopWaiting() {
 
 // Resume continues the wait that an earlier delivery of the event began, if there is one.
 func (w *Watch) Resume() {
-	if !w.Outages.Holds.hasEvents.Load() || w.IsParkedRetry {
+	if w.Outages.Holds.isEmpty() || w.IsParkedRetry {
 		return
 	}
 
@@ -104,19 +104,19 @@ func (w *Watch) Resume() {
 	}
 }
 
-// Retrying records the handler's error for a held message, so that the health check doesn't keep
+// ReportRetry records the handler's error for a held message, so that the health check doesn't keep
 // blaming an outage that is over.
-func (w *Watch) Retrying(err error) {
+func (w *Watch) ReportRetry(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
 	w.Outages.Holds.reportUnlessRoutine(w.holds, reasonRetry, err)
 }
 
-// Returning records that the message is going back to the broker, so that its redelivery continues
+// ReportNack records that the message is going back to the broker, so that its redelivery continues
 // the same wait. Otherwise, a short ack deadline could end every delivery before its wait was
 // noticed.
-func (w *Watch) Returning(err error) {
+func (w *Watch) ReportNack(err error) {
 	if w.IsParkedRetry {
 		return
 	}
@@ -130,9 +130,9 @@ func (w *Watch) Returning(err error) {
 	}
 }
 
-// StopPublishing is like [Watch.StopWaiting], but follows the last try at publishing the event's
-// returned messages. If that try failed, the broker's redelivery continues the wait.
-func (w *Watch) StopPublishing(err error) {
+// ReportPublishEnded is like [Watch.StopWaiting], but follows the last try at publishing the
+// event's returned messages. If that try failed, the broker's redelivery continues the wait.
+func (w *Watch) ReportPublishEnded(err error) {
 	w.mu.Lock()
 	if err != nil && !w.IsParkedRetry {
 		w.ending = endingReturned
@@ -145,8 +145,8 @@ func (w *Watch) StopPublishing(err error) {
 	w.StopWaiting()
 }
 
-// reportWait is like [Watch.WaitFor], but adds extra fields to the log line.
-func (w *Watch) reportWait(reason fault.Reason, err error, extra watermill.LogFields) {
+// reportWaitWithFields is like [Watch.ReportWait], but adds extra fields to the log line.
+func (w *Watch) reportWaitWithFields(reason fault.Reason, err error, extra watermill.LogFields) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 

@@ -25,10 +25,13 @@ type History struct {
 // who is at fault and the error to report, which differ from kind and err if a lost connection
 // shifts the blame.
 func (h *History) Judge(kind fault.Kind, err error, session Session, now time.Time) (fault.Kind, error) {
+	// Losing the second connection too shows that this is a real outage.
 	if session.IsLost && session.IsWitnessLost {
 		h.streak = streak{}
 		return fault.Database, err
 	}
+
+	// Either an outage or the event may have broken the connection.
 	if session.IsLost && kind == fault.Database {
 		return h.streak.judgeLoss(err, session, now)
 	}
@@ -38,6 +41,8 @@ func (h *History) Judge(kind fault.Kind, err error, session Session, now time.Ti
 	if kind == fault.Database || h.streak.losses > 0 {
 		h.streak = streak{}
 	}
+
+	// An error that closed the connection, such as a timeout, still counts toward NeedsWitness.
 	if session.IsLost {
 		h.streak.abandoned++
 	}
@@ -51,23 +56,20 @@ func (h *History) NeedsWitness() bool {
 	return h.streak.brokenConnections() >= limits.LossesBeforeWitness
 }
 
-// Claiming stops the streak's clock until [History.Claimed]. The time in which the database grants
-// no claim says nothing about the event.
-func (h *History) Claiming(now time.Time) {
-	if !h.streak.since.IsZero() && h.streak.claimingSince.IsZero() {
-		h.streak.claimingSince = now
-	}
+// PauseClock stops the streak's clock until [History.ResumeClock]. The time in which the database
+// grants no claim says nothing about the event.
+func (h *History) PauseClock(now time.Time) {
+	h.streak.pauseClock(now)
 }
 
-// Claimed restarts the streak's clock. A successful claim also proves that no earlier attempt
-// committed, so Claimed returns the error of a failure that was only waiting for that proof.
-func (h *History) Claimed(now time.Time) error {
-	if !h.streak.claimingSince.IsZero() {
-		waited := now.Sub(h.streak.claimingSince)
-		h.streak.since = h.streak.since.Add(waited)
-		h.streak.claimingSince = time.Time{}
-	}
+// ResumeClock restarts the streak's clock after a successful claim.
+func (h *History) ResumeClock(now time.Time) {
+	h.streak.resumeClock(now)
+}
 
+// TakePendingErr returns and clears a failure that was waiting for proof that its attempt didn't
+// commit. Call it after a successful claim, which is that proof.
+func (h *History) TakePendingErr() error {
 	err := h.streak.pendingErr
 	h.streak.pendingErr = nil
 

@@ -31,15 +31,15 @@ func (p Policy) Next(history *History, failure Failure, situation Situation, now
 
 	kind := history.streak.blame(failure.Fault, failure.Err, now)
 
-	// If the database only has the benefit of the doubt, treat the failure as the handler's so that
-	// GiveUp can park the event.
+	// If nothing proves that the database is at fault, treat the failure as the handler's so that
+	// FinalAction can park the event.
 	isSuspect := kind == fault.Database && mayParkOnSuspicion(history, failure, situation)
 	if isSuspect {
 		kind = fault.Handler
 	}
 
 	// Start from giving up, and replace that with a retry only if there's a reason to.
-	step := Step{Action: GiveUp(kind, failure.Err, situation), Fault: kind}
+	step := Step{Action: FinalAction(kind, failure.Err, situation), Fault: kind}
 
 	// Waiting in the parking table lets other events continue.
 	if kind == fault.Service && step.Action == Park {
@@ -73,8 +73,8 @@ func (p Policy) Next(history *History, failure Failure, situation Situation, now
 	return step
 }
 
-// GiveUp decides where a message goes when this delivery won't make another attempt.
-func GiveUp(kind fault.Kind, err error, situation Situation) Action {
+// FinalAction decides where a message goes when this delivery won't make another attempt.
+func FinalAction(kind fault.Kind, err error, situation Situation) Action {
 	isFinal := isFinalFailure(kind, err, situation)
 
 	if situation.CanPark && (isFinal || shouldWaitParked(kind, situation)) {
@@ -83,15 +83,15 @@ func GiveUp(kind fault.Kind, err error, situation Situation) Action {
 	if isFinal {
 		return Fail
 	}
-	return Return
+	return Nack
 }
 
-// NotParked decides what follows when an event that failed with cause couldn't be parked. isFull
-// says that the parking table had no room for it.
-func (p Policy) NotParked(history *History, cause error, isFull bool, attempt int, now time.Time) Step {
+// AfterParkFailure decides what follows when an event that failed with cause couldn't be parked.
+// isFull says that the parking table had no room for it.
+func (p Policy) AfterParkFailure(history *History, cause error, isFull bool, attempt int, now time.Time) Step {
 	held := hold{elapsed: now.Sub(history.failedSince), limit: p.MaxHold}
 
-	step := Step{Action: Return}
+	step := Step{Action: Nack}
 	if !held.isExpired() {
 		step.Action = Again
 		step.Wait = held.longWait(fault.RetryAfter(cause), attempt)

@@ -28,7 +28,8 @@ type Step struct {
 type Action uint8
 
 const (
-	// Again makes another attempt after the step's [Wait].
+	// Again makes another attempt after the step's [Wait], unless the wait is canceled or reaches
+	// the hold limit.
 	Again Action = iota + 1
 
 	// Park stores the event for later, so that the router can ack its message.
@@ -38,8 +39,8 @@ const (
 	// message.
 	Fail
 
-	// Return nacks the message, so that the broker redelivers it.
-	Return
+	// Nack returns the message to the broker for redelivery.
+	Nack
 
 	// PassUp returns the error to the handler that called this one. That handler has a transaction
 	// open, so its delivery should roll back and do the waiting.

@@ -17,8 +17,8 @@ var errBreaksConnection = errors.New("the event loses its connection each time, 
 // unclear errors, or all lost connections.
 //
 // Such failures are treated as an outage at first, so that healthy events aren't dead-lettered. If
-// they go on for [limits.MaxUnclear] while the database keeps granting claims, the event is blamed
-// instead, so that it can't block its queue forever.
+// they go on for [limits.UnclearErrorTimeout] while the database keeps granting claims, the event
+// is blamed instead, so that it can't block its queue forever.
 type streak struct {
 	// since is when the streak began, moved forward by the time spent waiting for claims.
 	since time.Time
@@ -89,7 +89,8 @@ func (s *streak) blameUnclear(now time.Time) fault.Kind {
 }
 
 // judgeLoss records a lost connection. It blames the event once the streak has gone on for too long
-// and a second connection has survived enough of the losses, including this one.
+// and a second connection has survived enough of the losses, including this one. The caller must
+// have ruled out session.IsWitnessLost.
 func (s *streak) judgeLoss(err error, session Session, now time.Time) (fault.Kind, error) {
 	if s.losses == 0 {
 		*s = streak{since: now}
@@ -115,8 +116,24 @@ func (s *streak) judgeLoss(err error, session Session, now time.Time) (fault.Kin
 	return fault.Handler, err
 }
 
+func (s *streak) pauseClock(now time.Time) {
+	if !s.since.IsZero() && s.claimingSince.IsZero() {
+		s.claimingSince = now
+	}
+}
+
+func (s *streak) resumeClock(now time.Time) {
+	if s.claimingSince.IsZero() {
+		return
+	}
+
+	waited := now.Sub(s.claimingSince)
+	s.since = s.since.Add(waited)
+	s.claimingSince = time.Time{}
+}
+
 func (s *streak) isTooLong(now time.Time) bool {
-	return now.Sub(s.since) > limits.MaxUnclear
+	return now.Sub(s.since) > limits.UnclearErrorTimeout
 }
 
 func (s *streak) brokenConnections() int {

@@ -6,6 +6,13 @@
 // the time per event, and more in batches.
 package stacks
 
+// Stack sizes are powers of two. Each frame is more than half of its target size, and leaves room
+// for the frames that are already on the stack.
+const (
+	transactionFrameSize = 12 << 10
+	batchFrameSize       = 5 << 10
+)
+
 // touchesFrame is always false, but the compiler can't know that. It therefore reserves stack space
 // for the arrays below, while the code that would zero them never runs.
 var touchesFrame bool
@@ -15,7 +22,7 @@ var touchesFrame bool
 //go:noinline
 func GrowForTransaction() {
 	if touchesFrame {
-		var frame [12 << 10]byte
+		var frame [transactionFrameSize]byte
 		touch(frame[:])
 	}
 }
@@ -26,7 +33,7 @@ func GrowForTransaction() {
 //go:noinline
 func GrowForBatch() {
 	if touchesFrame {
-		var frame [5 << 10]byte
+		var frame [batchFrameSize]byte
 		touch(frame[:])
 	}
 }

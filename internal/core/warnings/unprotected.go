@@ -175,7 +175,7 @@ func (l *Listener) checkUnusedTx(handler *handlerState, result event.Result) {
 	}
 
 	events := handler.writes.eventsWithoutTx.Add(1)
-	if events == limits.ManyUnused && !l.IsUnprotected(result.Handler) {
+	if events == limits.UnusedTxThreshold && !l.IsUnprotected(result.Handler) {
 		l.logUnusedTx(result)
 	}
 }
@@ -191,7 +191,7 @@ func (l *Listener) logUnusedTx(result event.Result) {
 	fields := watermill.LogFields{
 		"handler":    result.Handler,
 		"subscriber": result.SubscriberID,
-		"events":     limits.ManyUnused,
+		"events":     limits.UnusedTxThreshold,
 	}
 
 	// If other handlers use their transactions, the service is probably wired correctly, and this
