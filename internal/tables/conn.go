@@ -7,6 +7,8 @@ import (
 
 // Conn runs the library's own statements on a connection, adapting them and their arguments to the
 // dialect. Handlers' statements go directly to the embedded [sql.Conn].
+//
+// The promoted QueryRowContext doesn't adapt its query, so use [Conn.Scan] instead.
 type Conn struct {
 	*sql.Conn
 
@@ -15,7 +17,7 @@ type Conn struct {
 
 // ExecContext runs a statement that returns no rows.
 func (c Conn) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
-	query, args, err := c.dialect.adaptAndRunLeading(ctx, c.Conn, query, args)
+	query, args, err := c.runLeading(ctx, query, args)
 	if err != nil {
 		return nil, err
 	}
@@ -24,7 +26,7 @@ func (c Conn) ExecContext(ctx context.Context, query string, args ...any) (sql.R
 
 // QueryContext runs a query and returns its rows.
 func (c Conn) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
-	query, args, err := c.dialect.adaptAndRunLeading(ctx, c.Conn, query, args)
+	query, args, err := c.runLeading(ctx, query, args)
 	if err != nil {
 		return nil, err
 	}
@@ -33,11 +35,11 @@ func (c Conn) QueryContext(ctx context.Context, query string, args ...any) (*sql
 
 // Scan runs a query and scans its first row into dest.
 func (c Conn) Scan(ctx context.Context, query string, args []any, dest ...any) error {
-	query, args, err := c.dialect.adaptAndRunLeading(ctx, c.Conn, query, args)
+	query, args, err := c.runLeading(ctx, query, args)
 	if err != nil {
 		return err
 	}
-	return c.QueryRowContext(ctx, query, args...).Scan(dest...)
+	return c.Conn.QueryRowContext(ctx, query, args...).Scan(dest...)
 }
 
 // Read runs a query whose result may be of any size, and passes the rows to scan. It uses
@@ -52,6 +54,22 @@ func (c Conn) Read(ctx context.Context, query string, args []any, scan func(rows
 
 		return scan(rows)
 	})
+}
+
+// runLeading runs any statements that the dialect has to send ahead of the rest of a query. It
+// returns that rest and its arguments, ready for the driver.
+func (c Conn) runLeading(ctx context.Context, query string, args []any) (string, []any, error) {
+	adapted, err := c.dialect.adapt(query, args)
+	if err != nil {
+		return "", nil, err
+	}
+
+	for _, statement := range adapted.leading {
+		if _, err := c.Conn.ExecContext(ctx, statement); err != nil {
+			return "", nil, err
+		}
+	}
+	return adapted.query, adapted.args, nil
 }
 
 // EachRow adapts a function that scans a single row for use with [Conn.Read].

@@ -12,13 +12,11 @@ import (
 // and reporting errors. It doesn't translate SQL: each subpackage has its own statements for each
 // database, and picks them with [Choose].
 type Dialect interface {
-	// adaptAndRunLeading converts a query and its arguments to the form that the driver accepts. If
-	// the query has several statements and they can't be sent together, adaptAndRunLeading runs all
-	// but the last, and returns that one.
+	// adapt converts a query and its arguments to the form that the driver accepts.
 	//
 	// A query's parameters must first appear in ascending order, because some SQLite drivers bind
 	// them by order of appearance.
-	adaptAndRunLeading(ctx context.Context, conn *sql.Conn, query string, args []any) (string, []any, error)
+	adapt(query string, args []any) (adaptedQuery, error)
 
 	// Begin begins one of the store's own transactions.
 	Begin(ctx context.Context, conn *sql.Conn) error
@@ -46,12 +44,22 @@ type Dialect interface {
 	IsEmbedded() bool
 }
 
+// adaptedQuery is a query in the form that the driver accepts.
+type adaptedQuery struct {
+	// leading holds all but the last of the query's statements, if they can't be sent together.
+	leading []string
+
+	query string
+	args  []any
+}
+
 // Exec runs a statement and returns its row count. It must use the connection that wrote or read
 // the claim, because after a failover another connection could reach a server that never had the
 // claim.
 type Exec func(ctx context.Context, statement string) (rows int64, err error)
 
-// Choose returns the argument that corresponds to the dialect. Vitess counts as MySQL.
+// Choose returns the argument that corresponds to the dialect. Vitess counts as MySQL. Any other
+// type, even one that wraps a dialect, gets the zero value.
 func Choose[T any](d Dialect, postgreSQL, mySQL, sqlite T) T {
 	switch d.(type) {
 	case PostgreSQL:

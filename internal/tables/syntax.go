@@ -19,7 +19,8 @@ func LastStatement(text string) string {
 	return text[semicolon+len(";"):]
 }
 
-// Numbered replaces the question marks in a statement with $1, $2 and so on.
+// Numbered replaces the question marks in a statement with $1, $2 and so on. It doesn't parse the
+// SQL, so the statement must have no question marks in literals or JSON operators.
 func Numbered(text string) string {
 	parts := strings.Split(text, "?")
 	for i := 1; i < len(parts); i++ {
@@ -34,7 +35,8 @@ func Quote(quote, text string) string {
 	return quote + strings.ReplaceAll(text, quote, quote+quote) + quote
 }
 
-// Unquote returns the plain name of a quoted schema, without the trailing dot.
+// Unquote returns the plain name of a quoted schema, without the trailing dot. It panics if quoted
+// is empty.
 func Unquote(quoted string) string {
 	name := strings.TrimSuffix(quoted, ".")
 

@@ -80,7 +80,7 @@ func (t *Table) InsertOthers(
 		return true, nil
 	}
 
-	inserted, err := t.insertClaims(ctx, conn, t.ClaimOthers, others, mark)
+	inserted, err := t.dialect.insertClaims(ctx, conn, t.ClaimOthers, others, mark)
 	if t.tables.IsDuplicate(err) {
 		return false, nil
 	}

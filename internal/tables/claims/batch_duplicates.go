@@ -47,13 +47,39 @@ func (t *Table) readDuplicates(ctx context.Context, batch []idempotency.Claim) (
 	return found.records, nil
 }
 
-// queryDuplicates runs [Statements.records] to read the existing records for a batch, whose claims
+// queryDuplicates reads the existing records for a batch, whose claims
 // all have the same subscriber ID.
 func (t *Table) queryDuplicates(
 	ctx context.Context,
 	conn tables.Conn,
 	batch []idempotency.Claim,
 ) (duplicates, error) {
+	found, keysWithMessages, err := t.queryBatchRecords(ctx, conn, batch)
+	if err != nil {
+		return duplicates{}, err
+	}
+
+	// Batch handlers don't return messages, so these can only come from an earlier version of the
+	// handler. That's rare enough to afford a query for each event.
+	for _, key := range keysWithMessages {
+		record, err := t.queryRecordWithMessages(ctx, conn, key)
+		if err != nil {
+			return duplicates{}, err
+		}
+		if record != nil {
+			found.records = append(found.records, record)
+		}
+	}
+	return found, nil
+}
+
+// queryBatchRecords runs [Statements.records]. That query doesn't read stored messages, so for
+// events that have some, it returns their keys instead of their records.
+func (t *Table) queryBatchRecords(
+	ctx context.Context,
+	conn tables.Conn,
+	batch []idempotency.Claim,
+) (duplicates, []idempotency.Key, error) {
 	keys := make(tables.KeyList, len(batch))
 	for i, claim := range batch {
 		keys[i] = [2]string{claim.SubscriberID, claim.EventID}
@@ -61,7 +87,7 @@ func (t *Table) queryDuplicates(
 
 	rows, err := conn.QueryContext(ctx, t.records, keys)
 	if err != nil {
-		return duplicates{}, err
+		return duplicates{}, nil, err
 	}
 	defer func() { _ = rows.Close() }()
 
@@ -83,7 +109,7 @@ func (t *Table) queryDuplicates(
 			&found.hasStandbys,
 		)
 		if err != nil {
-			return duplicates{}, err
+			return duplicates{}, nil, err
 		}
 
 		if hasMessages {
@@ -93,21 +119,9 @@ func (t *Table) queryDuplicates(
 		}
 	}
 	if err := rows.Err(); err != nil {
-		return duplicates{}, err
+		return duplicates{}, nil, err
 	}
-
-	// Batch handlers don't return messages, so these can only come from an earlier version of the
-	// handler. That's rare enough to afford a query for each event.
-	for _, key := range keysWithMessages {
-		record, err := t.queryRecordWithMessages(ctx, conn, key)
-		if err != nil {
-			return duplicates{}, err
-		}
-		if record != nil {
-			found.records = append(found.records, record)
-		}
-	}
-	return found, nil
+	return found, keysWithMessages, nil
 }
 
 // queryRecordWithMessages reads one event's full record in the current transaction. It returns nil

@@ -4,10 +4,10 @@
 //  1. [Table.Insert] begins the transaction and inserts the claim. If the event is a duplicate, the
 //     store reads the existing claim with [ReadRecord] and stops.
 //  2. The handler runs in the transaction.
-//  3. [Claimed.Verify] and Table.Check verify that the transaction still holds the claim, since the
-//     handler or the database may have ended it.
+//  3. [Claimed.Verify] and [Table.Check] verify that the transaction still holds the claim, since
+//     the handler or the database may have ended it.
 //  4. [Statements.Produce] stores the messages that the handler returned.
-//  5. Table.Commit commits.
+//  5. [Table.Commit] commits.
 //
 // With pgx, the stores send the same [Statements] themselves, in batches that save round trips.
 package claims
@@ -27,9 +27,9 @@ import (
 
 // Table gives access to a store's claims. It's safe for concurrent use.
 type Table struct {
-	dialect
 	Statements
 
+	dialect dialect
 	tables  *tables.Tables
 	replays replayDetector
 	hotRows hotRowDetector
@@ -66,7 +66,7 @@ func (t *Table) Insert(
 ) (Claimed, error) {
 	args := Args(claim)
 
-	claimed, err := t.beginWithClaim(ctx, conn, t.Claim, args, level)
+	claimed, err := t.dialect.beginWithClaim(ctx, conn, t.Claim, args, level)
 	claimed.proofQuery = t.proof
 	claimed.proofArgs = args
 
@@ -74,6 +74,24 @@ func (t *Table) Insert(
 		return claimed, sql.ErrNoRows
 	}
 	return claimed, err
+}
+
+// Check returns handlertx.ErrEnded if the current transaction isn't the one that inserted the
+// claim with the given [Claimed.Mark]. On MySQL, that check is left to [Table.Commit].
+func (t *Table) Check(ctx context.Context, conn *sql.Conn, mark string) error {
+	return t.dialect.Check(ctx, conn, mark)
+}
+
+// Commit commits the transaction. Call [Table.Check] first, and expect handlertx.ErrEnded from
+// either.
+func (t *Table) Commit(ctx context.Context, conn *sql.Conn) error {
+	return t.dialect.Commit(ctx, conn)
+}
+
+// IsGone reports whether a failed statement has rolled back the whole transaction. The caller must
+// still roll back if so, because on SQLite the check begins a new transaction.
+func (t *Table) IsGone(ctx context.Context, conn *sql.Conn) bool {
+	return t.dialect.IsGone(ctx, conn)
 }
 
 // Args returns the arguments for [Statements.Claim].

@@ -9,8 +9,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// dialect covers the parts of an event's transaction that differ between databases. [Table] embeds
-// it, so the stores call its exported methods directly.
+// dialect covers the parts of an event's transaction that differ between databases.
 type dialect interface {
 	// placeholders returns the SQL for the placeholders in the dialect's statements.
 	placeholders() tables.Placeholders

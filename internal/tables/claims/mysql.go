@@ -37,22 +37,6 @@ func (mySQL) placeholders() tables.Placeholders {
 }
 
 const (
-	// mySQLEpoch is 1970-01-01, in the numeric form of a date.
-	mySQLEpoch = `19700101`
-
-	// mySQLClaimedAt evaluates to the current time, and reports it to the client as a side effect.
-	//
-	// MySQL has no RETURNING, but its response to every INSERT includes an ID that the statement
-	// can set. Using that takes a third less time than following up with a SELECT. The ID is twice
-	// the claim's Unix time in microseconds, plus one if the session needs setup; [decodeInsertID]
-	// unpacks it. LAST_INSERT_ID returns its argument, so halving the result gives the time back.
-	//
-	// A handler may have set the session's clock, so the second TIMESTAMPDIFF corrects the time
-	// with SYSDATE, which ignores that clock.
-	mySQLClaimedAt = `cast(` + mySQLEpoch + ` as datetime(6)) + interval last_insert_id(
-				2 * (timestampdiff(microsecond, ` + mySQLEpoch + `, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + ({sessionNeedsSetup})
-			) div 2 microsecond`
-
 	// mySQLKeyList has a row for each key in the [tables.KeyList] $1. The row of NULLs only names
 	// the columns, and matches nothing.
 	mySQLKeyList = `(select null as subscriber, null as event union all $1)`
@@ -64,6 +48,8 @@ const (
 // statements implements [dialect]. Times are stored in UTC and returned as strings, using CONCAT,
 // because the way that drivers parse times depends on their options. The final 0 in Record and
 // records says that there are no synchronous standbys to wait for.
+//
+// Any names after a statement are placeholders that it must contain; see [tables.Filler].
 func (mySQL) statements(fill tables.Filler) Statements {
 	return Statements{
 		// READ WRITE is needed because a handler may have left the session read-only.
@@ -85,6 +71,7 @@ func (mySQL) statements(fill tables.Filler) Statements {
 			"rollback", "ifSharded", "onShard"),
 		RecordEndsTx: true,
 
+		// $1 is a [tables.RowList] with a row for each claim.
 		ClaimOthers: fill(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values $1`),
 
 		records: fill(`select c.event_id, concat(c.claimed_at), c.topic, c.fingerprint, (
@@ -94,8 +81,8 @@ func (mySQL) statements(fill tables.Filler) Statements {
 			from ` + mySQLKeyList + ` list
 			straight_join {schema}idempotency_claim c force index (primary) where c.subscriber_id = subscriber and c.event_id = event ` + mySQLAllRows),
 
-		// This is an upsert because the store inserts the messages again if it turns out that the
-		// handler ended the transaction.
+		// See [Statements.Produce] for the arguments. This is an upsert because the store inserts
+		// the messages again if it turns out that the handler ended the transaction.
 		Produce: fill(`insert into {schema}idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
 			select $1, $2, $3, p.uuid, p.metadata, p.payload
 			from (select $4 as uuid, $5 as metadata, $6 as payload) p, {schema}idempotency_claim
@@ -159,6 +146,30 @@ func execMySQLClaim(ctx context.Context, conn tables.Conn, query string, args []
 	}
 	return decodeInsertID(id), nil
 }
+
+const (
+	// mySQLEpoch is 1970-01-01, in the numeric form of a date.
+	mySQLEpoch = `19700101`
+
+	// mySQLSessionMicros is the Unix time in microseconds, by the session's clock.
+	mySQLSessionMicros = `timestampdiff(microsecond, ` + mySQLEpoch + `, utc_timestamp(6))`
+
+	// mySQLClockCorrection is how far the session's clock is behind. A handler may have set that
+	// clock, but SYSDATE ignores it.
+	mySQLClockCorrection = `timestampdiff(microsecond, now(6), sysdate(6))`
+
+	// mySQLInsertID packs the time and a flag into one integer for [decodeInsertID].
+	mySQLInsertID = `2 * (` + mySQLSessionMicros + ` + ` + mySQLClockCorrection + `) + ({sessionNeedsSetup})`
+
+	// mySQLClaimedAt evaluates to the current time, and reports it to the client as a side effect.
+	//
+	// MySQL has no RETURNING, but its response to every INSERT includes an ID that the statement
+	// can set. Using that takes a third less time than following up with a SELECT. LAST_INSERT_ID
+	// returns its argument, so halving the result gives the time back.
+	mySQLClaimedAt = `cast(` + mySQLEpoch + ` as datetime(6)) + interval last_insert_id(
+				` + mySQLInsertID + `
+			) div 2 microsecond`
+)
 
 // decodeInsertID unpacks the ID that [mySQLClaimedAt] sets: the lowest bit says whether the session
 // needs setup, and the rest is the time.

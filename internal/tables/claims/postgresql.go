@@ -22,6 +22,9 @@ func (postgreSQL) placeholders() tables.Placeholders {
 	return nil
 }
 
+// pgMessagesPerInsert is the most messages that one [Statements.Produce] takes in its arrays.
+const pgMessagesPerInsert = 100
+
 const (
 	// pgHasStandbys is true if the server has synchronous standbys.
 	pgHasStandbys = `current_setting('synchronous_standby_names') <> ''`
@@ -79,7 +82,7 @@ func (postgreSQL) statements(fill tables.Filler) Statements {
 			select $1, $2, cast($3 as integer) + p.n, p.uuid, p.metadata, p.payload
 			from unnest($4::text[], $5::bytea[], $6::bytea[]) with ordinality p (uuid, metadata, payload, n), {schema}idempotency_claim
 			where subscriber_id = $1 and event_id = $2 and claimed_at = $7`),
-		produceSize: 100,
+		produceSize: pgMessagesPerInsert,
 
 		deleteProduced: fill(`delete from {schema}idempotency_produced_message p
 			using ` + pgKeyList + `, lateral (

@@ -98,7 +98,9 @@ func (sqlite) insertClaims(
 
 // Check implements [dialect]. Releasing the savepoint fails if the claim's transaction has ended.
 func (sqlite) Check(ctx context.Context, conn *sql.Conn, _ string) error {
-	_, err := conn.ExecContext(ctx, "release idempotency_claim; savepoint idempotency_claim")
+	const renewSavepoint = "release " + tables.SQLiteSavepoint + "; savepoint " + tables.SQLiteSavepoint
+
+	_, err := conn.ExecContext(ctx, renewSavepoint)
 	if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
 		return handlertx.ErrEnded
 	}
@@ -114,7 +116,8 @@ func (sqlite) Commit(ctx context.Context, conn *sql.Conn) error {
 // IsGone implements [dialect]. SQLite rolls back the whole transaction after some errors, such as a
 // full disk, a conflict in INSERT OR ROLLBACK, or a context that is canceled during a write.
 func (sqlite) IsGone(ctx context.Context, conn *sql.Conn) bool {
-	// This statement succeeds only outside a transaction.
+	// This statement succeeds only outside a transaction. The store's rollback ends the one that it
+	// begins.
 	_, err := conn.ExecContext(context.WithoutCancel(ctx), "begin")
 	return err == nil
 }

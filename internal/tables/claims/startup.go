@@ -60,7 +60,7 @@ func (t *Table) Levels(ctx context.Context, named map[string]sql.IsolationLevel)
 	var levels *handlertx.Levels
 	err := t.tables.Access(func(db *sql.DB) error {
 		var err error
-		levels, err = t.readLevels(ctx, db, named)
+		levels, err = t.dialect.readLevels(ctx, db, named)
 		return err
 	})
 	return levels, tables.WrapError("read the isolation level", err)

@@ -39,6 +39,10 @@ type Statements struct {
 
 	// Produce stores the messages that a handler returned, and takes arguments from
 	// [Table.ProducedArgs]. It inserts nothing if the claim has been rolled back.
+	//
+	// $1 and $2 are the subscriber ID and event ID, and $3 is the number of preceding messages. $4
+	// to $6 are the UUID, metadata and payload (arrays on PostgreSQL), and $7 is the
+	// [Claimed.Mark].
 	Produce string
 
 	// produceSize is the maximum number of messages that Produce inserts at once.

@@ -9,7 +9,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// shardedProduce replaces [Statements.Produce] for tables with a shard key.
+// shardedProduce replaces [Statements.Produce] for tables with a shard key, and takes the same
+// arguments.
 const shardedProduce = `insert into {schema}idempotency_produced_message (shard_key, subscriber_id, event_id, position, uuid, metadata, payload)
 		select shard_key, $1, $2, $3, $4, $5, $6 from {schema}idempotency_claim
 		where {onShard}subscriber_id = $1 and event_id = $2 and claimed_at = cast($7 as datetime(6))
@@ -43,7 +44,8 @@ func (d vitess) statements(fill tables.Filler) Statements {
 	s := d.mySQL.statements(fill)
 
 	// This is a locking read because a plain one would establish the handler's snapshot. There's no
-	// point in waiting: if another transaction has the lock, this one has lost the claim.
+	// point in waiting: if another transaction has the lock, this one has lost the claim. CONCAT
+	// returns the time as text, for comparison with [Claimed.Mark].
 	s.proof = fill(`select concat(claimed_at) from {schema}idempotency_claim where {onShard}subscriber_id = $1 and event_id = $2 limit 1 for update nowait`, "onShard")
 	return s
 }

@@ -1,9 +1,9 @@
 // Package ledger stores the calls that handlers make to other services through [idempotency.Call].
 //
-// A call is recorded before it's made, and its response is added afterwards. Both writes commit
+// A call is recorded before it's made, and its answer is added afterwards. Both writes commit
 // independently of the event's transaction, so a later attempt can tell that the call may already
-// have happened. The schema and the public API call the response an "answer", and the delivery
-// that's making the call its "holder".
+// have happened. The schema and the public API call the service's response an "answer", and the
+// delivery that's making the call its "holder".
 package ledger
 
 import (
@@ -13,9 +13,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
+// exampleSampleSize is how many calls [Statements.exampleAnswer] considers on each side of a key.
+const exampleSampleSize = "100"
+
 // Table gives access to a store's calls. It's safe for concurrent use.
 type Table struct {
-	Statements
+	Statements Statements
 
 	tables *tables.Tables
 }
@@ -30,12 +33,12 @@ type Statements struct {
 	// order until one of them changes a row.
 	//
 	// $3 to $6 are the Request, Holder, Timeout and Repeat of an [idempotency.CallIntent], with
-	// durations in seconds. A call may be repeated if it has no response, has the same request,
+	// durations in seconds. A call may be repeated if it has no answer, has the same request,
 	// began less than Repeat ago, and isn't held by another delivery.
 	beginCall []string
 
-	// answerCall saves a response unless there already is one, and returns the stored response.
-	// $3 to $5 are the request, the holder and the response.
+	// answerCall saves an answer unless there already is one, and returns the stored answer.
+	// $3 to $5 are the request, the holder and the answer.
 	answerCall string
 
 	// callNotExecuted deletes a call, provided that the holder's attempt was the only one.
@@ -45,20 +48,20 @@ type Statements struct {
 	// readCall returns the [callColumns] of one call.
 	readCall string
 
-	// exampleAnswer returns a recent response to another call with the same name. No index leads to
+	// exampleAnswer returns a recent answer to another call with the same name. No index leads to
 	// the newest one, so it takes the newest among the calls with the nearest keys. That one is
 	// recent whether keys are random or sequential.
 	exampleAnswer string
 
-	// openCalls returns the [callColumns] of calls that have no response, oldest first.
+	// openCalls returns the [callColumns] of calls that have no answer, oldest first.
 	// It takes a name (empty for all), a minimum age in seconds and a limit.
 	openCalls string
 
-	// answerCallByHand saves a response from an operator, replacing any existing one.
-	// It takes the response, the name and the operation key.
+	// answerCallByHand saves an answer from an operator, replacing any existing one.
+	// It takes the answer, the name and the operation key.
 	answerCallByHand string
 
-	// forgetCall deletes a call that has no response and is no longer in progress.
+	// forgetCall deletes a call that has no answer and is no longer in progress.
 	forgetCall string
 }
 
@@ -100,14 +103,14 @@ func (t *Table) tryBegin(ctx context.Context, c idempotency.CallIntent) (*idempo
 		}
 
 		record = &idempotency.CallRecord{}
-		return conn.Scan(ctx, t.readCall, []any{c.Name, c.Key}, callColumns(record)...)
+		return conn.Scan(ctx, t.Statements.readCall, []any{c.Name, c.Key}, callColumns(record)...)
 	})
 	return record, tables.WrapError("begin a call", err)
 }
 
 // saveIntent tries to make c.Holder the call's holder, and reports whether it succeeded.
 func (t *Table) saveIntent(ctx context.Context, conn tables.Conn, c idempotency.CallIntent) (bool, error) {
-	for _, statement := range t.beginCall {
+	for _, statement := range t.Statements.beginCall {
 		changed, err := tables.Affected(conn.ExecContext(ctx, statement,
 			c.Name, c.Key, string(c.Request), c.Holder, c.Timeout.Seconds(), c.Repeat.Seconds()))
 
@@ -123,31 +126,31 @@ func (t *Table) saveIntent(ctx context.Context, conn tables.Conn, c idempotency.
 }
 
 // EndCall implements [idempotency.CallLedger].
-func (t *Table) EndCall(ctx context.Context, c idempotency.CallIntent, response []byte) ([]byte, error) {
+func (t *Table) EndCall(ctx context.Context, c idempotency.CallIntent, answer []byte) ([]byte, error) {
 	const action = "end a call"
 
-	if response == nil {
+	if answer == nil {
 		return nil, tables.WrapError(action, t.deleteUnexecuted(ctx, c))
 	}
 
-	stored, err := t.saveResponse(ctx, c, response)
+	stored, err := t.saveAnswer(ctx, c, answer)
 	return stored, tables.WrapError(action, err)
 }
 
 // deleteUnexecuted deletes a call that didn't take effect, unless another attempt might have.
 func (t *Table) deleteUnexecuted(ctx context.Context, c idempotency.CallIntent) error {
 	return t.tables.Write(ctx, func(conn tables.Conn) error {
-		_, err := conn.ExecContext(ctx, t.callNotExecuted, c.Name, c.Key, c.Holder)
+		_, err := conn.ExecContext(ctx, t.Statements.callNotExecuted, c.Name, c.Key, c.Holder)
 		return err
 	})
 }
 
-// saveResponse saves a response unless the call already has one, and returns the stored response.
-func (t *Table) saveResponse(ctx context.Context, c idempotency.CallIntent, response []byte) ([]byte, error) {
+// saveAnswer saves an answer unless the call already has one, and returns the stored answer.
+func (t *Table) saveAnswer(ctx context.Context, c idempotency.CallIntent, answer []byte) ([]byte, error) {
 	var stored []byte
 	err := t.tables.Write(ctx, func(conn tables.Conn) error {
-		args := []any{c.Name, c.Key, string(c.Request), c.Holder, string(response)}
-		return conn.Scan(ctx, t.answerCall, args, &stored)
+		args := []any{c.Name, c.Key, string(c.Request), c.Holder, string(answer)}
+		return conn.Scan(ctx, t.Statements.answerCall, args, &stored)
 	})
 	return stored, err
 }

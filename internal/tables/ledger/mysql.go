@@ -20,6 +20,9 @@ func mySQLStatements(fill tables.Filler) Statements {
 				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second)`),
 		},
 
+		// MySQL has no RETURNING, so a second statement reads the answer. The semicolon must end
+		// its line, since that's where the query is split if the connection takes one statement at
+		// a time.
 		answerCall: fill(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until, answer)
 				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6), $5) on duplicate key update answer = coalesce(answer, $5);
 			select answer from {schema}idempotency_call where name = $1 and call_key = $2`),
@@ -33,10 +36,10 @@ func mySQLStatements(fill tables.Filler) Statements {
 		// return its sort column.
 		exampleAnswer: fill(`select answer from (
 				(select {ifSharded call_key, }answer, begun_at from {schema}idempotency_call force index (primary)
-					where name = $1 and call_key < $2 and answer is not null order by call_key desc limit 100)
+					where name = $1 and call_key < $2 and answer is not null order by call_key desc limit `+exampleSampleSize+`)
 				union all
 				(select {ifSharded call_key, }answer, begun_at from {schema}idempotency_call force index (primary)
-					where name = $1 and call_key > $2 and answer is not null order by call_key limit 100)
+					where name = $1 and call_key > $2 and answer is not null order by call_key limit `+exampleSampleSize+`)
 			) near order by begun_at desc limit 1`, "ifSharded"),
 
 		openCalls: fill(mySQLSelectCall + `
@@ -44,7 +47,7 @@ func mySQLStatements(fill tables.Filler) Statements {
 			where answer is null and $1 in ('', name) and begun_at <= utc_timestamp(6) - interval $2 second order by begun_at limit $3`),
 
 		// MySQL only counts rows whose values change. Setting held_until makes the row count even
-		// if the response is the same as before.
+		// if the answer is the same as before.
 		answerCallByHand: fill(`update {schema}idempotency_call set answer = $1, held_until = utc_timestamp(6) where name = $2 and call_key = $3`),
 
 		forgetCall: fill(`delete from {schema}idempotency_call

@@ -25,7 +25,7 @@ func (t *Table) OpenCalls(
 		return nil
 	}
 
-	err := t.tables.Read(ctx, t.openCalls, []any{name, olderThan.Seconds(), limit}, tables.EachRow(scan))
+	err := t.tables.Read(ctx, t.Statements.openCalls, []any{name, olderThan.Seconds(), limit}, tables.EachRow(scan))
 	return calls, tables.WrapError("list open calls", err)
 }
 
@@ -34,7 +34,7 @@ func (t *Table) LookupCall(ctx context.Context, id idempotency.CallID) (*idempot
 	const action = "look up a call"
 
 	var record *idempotency.CallRecord
-	err := t.readFirstRow(ctx, t.readCall, id, func(rows *sql.Rows) error {
+	err := t.readFirstRow(ctx, t.Statements.readCall, id, func(rows *sql.Rows) error {
 		record = &idempotency.CallRecord{}
 		return rows.Scan(callColumns(record)...)
 	})
@@ -45,27 +45,27 @@ func (t *Table) LookupCall(ctx context.Context, id idempotency.CallID) (*idempot
 		return nil, nil
 	}
 
-	err = t.readFirstRow(ctx, t.exampleAnswer, id, func(rows *sql.Rows) error {
+	err = t.readFirstRow(ctx, t.Statements.exampleAnswer, id, func(rows *sql.Rows) error {
 		return rows.Scan(&record.Example)
 	})
 	return record, tables.WrapError(action, err)
 }
 
 // AnswerCall implements [idempotency.Operator].
-func (t *Table) AnswerCall(ctx context.Context, id idempotency.CallID, response []byte) (existed bool, err error) {
+func (t *Table) AnswerCall(ctx context.Context, id idempotency.CallID, answer []byte) (existed bool, err error) {
 	const action = "answer a call"
 
-	if !json.Valid(response) {
+	if !json.Valid(answer) {
 		return false, tables.WrapError(action, errors.New("the answer is not JSON"))
 	}
 
-	existed, err = t.changeRow(ctx, t.answerCallByHand, string(response), id.Name, id.Key)
+	existed, err = t.changeRow(ctx, t.Statements.answerCallByHand, string(answer), id.Name, id.Key)
 	return existed, tables.WrapError(action, err)
 }
 
 // ForgetCall implements [idempotency.Operator].
 func (t *Table) ForgetCall(ctx context.Context, id idempotency.CallID) (deleted bool, err error) {
-	deleted, err = t.changeRow(ctx, t.forgetCall, id.Name, id.Key)
+	deleted, err = t.changeRow(ctx, t.Statements.forgetCall, id.Name, id.Key)
 	return deleted, tables.WrapError("forget a call", err)
 }
 

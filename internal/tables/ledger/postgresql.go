@@ -22,9 +22,9 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 			from {schema}idempotency_call where name = $1 and key = $2`),
 
 		exampleAnswer: fill(`select answer from (
-				(select answer, begun_at from {schema}idempotency_call where name = $1 and key < $2 and answer is not null order by key desc limit 100)
+				(select answer, begun_at from {schema}idempotency_call where name = $1 and key < $2 and answer is not null order by key desc limit ` + exampleSampleSize + `)
 				union all
-				(select answer, begun_at from {schema}idempotency_call where name = $1 and key > $2 and answer is not null order by key limit 100)
+				(select answer, begun_at from {schema}idempotency_call where name = $1 and key > $2 and answer is not null order by key limit ` + exampleSampleSize + `)
 			) near order by begun_at desc limit 1`),
 
 		openCalls: fill(postgreSQLSelectCall + `

@@ -2,8 +2,11 @@ package ledger
 
 import "github.com/watermill-idempotency/idempotency/internal/tables"
 
+// sqliteTimeFormat must match the table's columns, because times are compared as text.
+const sqliteTimeFormat = "'%Y-%m-%dT%H:%M:%fZ'"
+
 // sqliteNow is the current time in the format of the table's columns.
-const sqliteNow = "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')"
+const sqliteNow = "strftime(" + sqliteTimeFormat + ", 'now')"
 
 // sqliteSelectCall has the [callColumns]. The last column reports whether the call is in progress.
 const sqliteSelectCall = `select name, key, request, answer, begun_at, attempts, answer is null and held_until > ` + sqliteNow
@@ -26,9 +29,9 @@ func sqliteStatements(tables.Filler) Statements {
 			from main.idempotency_call where name = $1 and key = $2`,
 
 		exampleAnswer: `select answer from (
-				select * from (select answer, begun_at from main.idempotency_call where name = $1 and key < $2 and answer is not null order by key desc limit 100)
+				select * from (select answer, begun_at from main.idempotency_call where name = $1 and key < $2 and answer is not null order by key desc limit ` + exampleSampleSize + `)
 				union all
-				select * from (select answer, begun_at from main.idempotency_call where name = $1 and key > $2 and answer is not null order by key limit 100)
+				select * from (select answer, begun_at from main.idempotency_call where name = $1 and key > $2 and answer is not null order by key limit ` + exampleSampleSize + `)
 			) order by begun_at desc limit 1`,
 
 		openCalls: sqliteSelectCall + `
@@ -44,5 +47,5 @@ func sqliteStatements(tables.Filler) Statements {
 
 // sqliteNowPlus is like [sqliteNow], but adds a number of seconds, given as an SQL expression.
 func sqliteNowPlus(seconds string) string {
-	return "strftime('%Y-%m-%dT%H:%M:%fZ', 'now', " + seconds + " || ' seconds')"
+	return "strftime(" + sqliteTimeFormat + ", 'now', " + seconds + " || ' seconds')"
 }

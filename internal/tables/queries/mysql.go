@@ -10,27 +10,27 @@ const (
 				select subscriber_id, min(claimed_at), max(claimed_at) from {schema}idempotency_claim force index (idempotency_claim_age) group by subscriber_id
 			)`
 
-	// mySQLSubscriberClaims selects the claims of subscriber s.
-	mySQLSubscriberClaims = `from {schema}idempotency_claim c where c.subscriber_id = s.id`
+	// mySQLFromSubscriberClaims selects the claims of subscriber s.
+	mySQLFromSubscriberClaims = `from {schema}idempotency_claim c where c.subscriber_id = s.id`
 
-	// mySQLMessageClaim selects the claim of stored message p.
-	mySQLMessageClaim = `from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
+	// mySQLFromMessageClaim selects the claim of stored message p.
+	mySQLFromMessageClaim = `from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
 
 	// mySQLUnpublishedTotals has each subscriber's number of events with stored messages, and the
 	// time of the oldest.
 	mySQLUnpublishedTotals = `unpublished as (
 				select p.subscriber_id, count(distinct p.event_id) as events,
-					min((select c.claimed_at ` + mySQLMessageClaim + `)) as oldest
+					min((select c.claimed_at ` + mySQLFromMessageClaim + `)) as oldest
 				from {schema}idempotency_produced_message p group by p.subscriber_id
 			)`
 
 	// mySQLClaimCount is the number of claims of subscriber s, capped at [maxCountedClaims]. It
 	// counts them only after finding that there are fewer than that.
-	mySQLClaimCount = `if((select 1 ` + mySQLSubscriberClaims + ` limit 1 offset {maxCountedOffset}) is null,
-					(select count(*) ` + mySQLSubscriberClaims + `), {maxCounted})`
+	mySQLClaimCount = `if((select 1 ` + mySQLFromSubscriberClaims + ` limit 1 offset {maxCountedOffset}) is null,
+					(select count(*) ` + mySQLFromSubscriberClaims + `), {maxCounted})`
 
-	// mySQLMessages selects the stored messages of subscriber $1.
-	mySQLMessages = `from {schema}idempotency_produced_message p force index (primary) where p.subscriber_id = $1`
+	// mySQLFromMessages selects the stored messages of subscriber $1.
+	mySQLFromMessages = `from {schema}idempotency_produced_message p force index (primary) where p.subscriber_id = $1`
 
 	// mySQLAllRows is for statements that need a LIMIT clause but aren't meant to reach it.
 	mySQLAllRows = `limit 1000000`
@@ -39,10 +39,10 @@ const (
 // mySQLStatements returns the SQL for MySQL and MariaDB. Times are returned as strings, using
 // CONCAT, because the way that drivers parse times depends on their options.
 func mySQLStatements(fill tables.Filler) Statements {
-	// inPart and inBatch select the claims that subscriber $1 made between $2 and $3.
-	const inPart = `from {schema}idempotency_claim force index (idempotency_claim_age)
+	// fromPart and fromBatch select the claims that subscriber $1 made between $2 and $3.
+	const fromPart = `from {schema}idempotency_claim force index (idempotency_claim_age)
 		where subscriber_id = $1 and claimed_at >= cast($2 as datetime(3)) and claimed_at < cast($3 as datetime(3))`
-	const inBatch = `from {schema}idempotency_claim c force index (idempotency_claim_age)
+	const fromBatch = `from {schema}idempotency_claim c force index (idempotency_claim_age)
 				where subscriber_id = $1 and claimed_at > cast($2 as datetime(6)) and claimed_at <= cast($3 as datetime(6))`
 
 	return Statements{
@@ -53,8 +53,8 @@ func mySQLStatements(fill tables.Filler) Statements {
 
 		unpublished: fill(`select subscriber_id, event_id, topic, concat(claimed_at), messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
-					(select c.topic ` + mySQLMessageClaim + `) as topic,
-					(select c.claimed_at ` + mySQLMessageClaim + `) as claimed_at
+					(select c.topic ` + mySQLFromMessageClaim + `) as topic,
+					(select c.claimed_at ` + mySQLFromMessageClaim + `) as claimed_at
 				from {schema}idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
 			) event where claimed_at <= utc_timestamp(6) - interval $2 second order by claimed_at limit $3`),
 
@@ -72,21 +72,21 @@ func mySQLStatements(fill tables.Filler) Statements {
 				order by claimed_at limit {batchSize}
 			) batch`),
 
-		purge:       fill(mySQLDeleteBatch(inBatch)),
-		forgetBatch: fill(mySQLDeleteBatch(inBatch + ` and topic not like $4`)),
+		purge:       fill(mySQLDeleteBatch(fromBatch)),
+		forgetBatch: fill(mySQLDeleteBatch(fromBatch + ` and topic not like $4`)),
 
 		countBatch: fill(`select count(*), count((
-				select 1 ` + mySQLMessages + ` and p.event_id = c.event_id limit 1
-			)) ` + inBatch + ` and topic not like $4`),
+				select 1 ` + mySQLFromMessages + ` and p.event_id = c.event_id limit 1
+			)) ` + fromBatch + ` and topic not like $4`),
 
 		subscribersOf: fill(`with subscriber (id) as (select distinct subscriber_id from {schema}idempotency_claim)
-			select s.id from subscriber s where exists (select 1 ` + mySQLSubscriberClaims + ` and c.event_id = $1)`),
+			select s.id from subscriber s where exists (select 1 ` + mySQLFromSubscriberClaims + ` and c.event_id = $1)`),
 
 		// This samples the single part from $2 to $3. mySQLPartsQuery repeats it for each part.
 		parts: fill(`select $2 as first,
-			(select count(*) from (select 1 ` + inPart + ` limit {sampleSize}) few) as claims,
-			(select claimed_at ` + inPart + ` order by claimed_at limit 1 offset {halfSampleOffset}) as early,
-			(select claimed_at ` + inPart + ` order by claimed_at desc limit 1 offset {halfSampleOffset}) as late`),
+			(select count(*) from (select 1 ` + fromPart + ` limit {sampleSize}) few) as claims,
+			(select claimed_at ` + fromPart + ` order by claimed_at limit 1 offset {halfSampleOffset}) as early,
+			(select claimed_at ` + fromPart + ` order by claimed_at desc limit 1 offset {halfSampleOffset}) as late`),
 
 		lastProcessed: fill(`select concat(claimed_at) from {schema}idempotency_claim force index (idempotency_claim_age)
 			where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
@@ -106,7 +106,7 @@ func mySQLDeleteBatch(batch string) string {
 				` + mySQLAllRows + ` for update skip locked
 			) batch straight_join {schema}idempotency_claim force index (primary)
 			where subscriber_id = $1 and event_id = event and (
-				select 1 ` + mySQLMessages + ` and p.event_id = event limit 1
+				select 1 ` + mySQLFromMessages + ` and p.event_id = event limit 1
 			) is null`
 }
 

@@ -11,18 +11,18 @@ const (
 				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
 			)`
 
-	// pgSubscriberClaims selects the claims of subscriber s.
-	pgSubscriberClaims = `from {schema}idempotency_claim c where c.subscriber_id = s.id`
+	// pgFromSubscriberClaims selects the claims of subscriber s.
+	pgFromSubscriberClaims = `from {schema}idempotency_claim c where c.subscriber_id = s.id`
 
-	// pgMessageClaim selects the claim of stored message p. It's used in subqueries because,
+	// pgFromMessageClaim selects the claim of stored message p. It's used in subqueries because,
 	// depending on the statistics, a join could scan the whole table.
-	pgMessageClaim = `from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
+	pgFromMessageClaim = `from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
 
 	// pgUnpublishedTotals has each subscriber's number of events with stored messages, and the time
 	// of the oldest.
 	pgUnpublishedTotals = `unpublished as (
 				select p.subscriber_id, count(distinct p.event_id) as events,
-					min((select c.claimed_at ` + pgMessageClaim + `)) as oldest
+					min((select c.claimed_at ` + pgFromMessageClaim + `)) as oldest
 				from {schema}idempotency_produced_message p group by p.subscriber_id
 			)`
 
@@ -47,13 +47,13 @@ const (
 	// estimated from there up.
 	pgClaimCount = `(select case when count(*) < ` + pgEstimateThreshold + ` then count(*) else greatest(count(*), (
 					` + pgEstimatedClaims + `
-				)) end from (select ` + pgSubscriberClaims + ` order by c.claimed_at limit ` + pgEstimateThreshold + `) few)`
+				)) end from (select ` + pgFromSubscriberClaims + ` order by c.claimed_at limit ` + pgEstimateThreshold + `) few)`
 
 	// pgPartList has a row for each part of a period. $2 is the result of [partsAsJSON].
 	pgPartList = `(select (bounds ->> 0)::timestamptz as first, (bounds ->> 1)::timestamptz as last from json_array_elements($2::text::json) bounds) part`
 
-	// pgPartClaims selects the claims of subscriber $1 in one row of pgPartList.
-	pgPartClaims = `from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last`
+	// pgFromPartClaims selects the claims of subscriber $1 in one row of pgPartList.
+	pgFromPartClaims = `from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last`
 )
 
 // postgreSQLStatements returns the SQL for PostgreSQL. OFFSET 0 keeps the planner from turning a
@@ -61,7 +61,7 @@ const (
 // format doesn't depend on the session's settings.
 func postgreSQLStatements(fill tables.Filler) Statements {
 	const (
-		inBatch     = `from {schema}idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3`
+		fromBatch   = `from {schema}idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3`
 		hasMessages = `exists (select 1 from {schema}idempotency_produced_message p
 				where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id offset 0)`
 	)
@@ -73,16 +73,16 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 
 		unpublished: fill(`select subscriber_id, event_id, topic, to_json(claimed_at), messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
-					(select c.topic ` + pgMessageClaim + `) as topic,
-					(select c.claimed_at ` + pgMessageClaim + `) as claimed_at
+					(select c.topic ` + pgFromMessageClaim + `) as topic,
+					(select c.claimed_at ` + pgFromMessageClaim + `) as claimed_at
 				from {schema}idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
 			) event where claimed_at <= now() - make_interval(secs => $2) order by claimed_at limit $3`),
 
 		stats: fill(pgSubscribers + `, ` + pgUnpublishedTotals + `
 			select s.id,
 				` + pgClaimCount + `,
-				(select to_json(min(c.claimed_at)) ` + pgSubscriberClaims + `),
-				(select to_json(max(c.claimed_at)) ` + pgSubscriberClaims + `),
+				(select to_json(min(c.claimed_at)) ` + pgFromSubscriberClaims + `),
+				(select to_json(max(c.claimed_at)) ` + pgFromSubscriberClaims + `),
 				coalesce(u.events, 0), to_json(u.oldest)
 			from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id`),
 
@@ -92,27 +92,27 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 				where subscriber_id = $1 and claimed_at < now() - make_interval(secs => $2) and claimed_at > $3 order by claimed_at limit {batchSize}
 			) batch`),
 
-		purge:       fill(`delete ` + inBatch + ` and not ` + hasMessages),
-		forgetBatch: fill(`delete ` + inBatch + ` and topic not like $4 and not ` + hasMessages),
+		purge:       fill(`delete ` + fromBatch + ` and not ` + hasMessages),
+		forgetBatch: fill(`delete ` + fromBatch + ` and topic not like $4 and not ` + hasMessages),
 
-		countBatch: fill(`select count(*), count(case when ` + hasMessages + ` then 1 end) ` + inBatch + ` and topic not like $4`),
+		countBatch: fill(`select count(*), count(case when ` + hasMessages + ` then 1 end) ` + fromBatch + ` and topic not like $4`),
 
 		subscribersOf: fill(pgSubscribers + `
-			select s.id from subscriber s where exists (select 1 ` + pgSubscriberClaims + ` and c.event_id = $1 offset 0)`),
+			select s.id from subscriber s where exists (select 1 ` + pgFromSubscriberClaims + ` and c.event_id = $1 offset 0)`),
 
 		// Each part is counted only up to 60 (sampleSize). If its 30th claim from the start is
 		// older than its 30th from the end, it has at least that many, so the query skips the
 		// count.
 		parts: fill(`with part as materialized (
 				select part.first, part.last,
-					(select c.claimed_at ` + pgPartClaims + `
+					(select c.claimed_at ` + pgFromPartClaims + `
 						order by c.claimed_at limit 1 offset {halfSampleOffset}) as early,
-					(select c.claimed_at ` + pgPartClaims + `
+					(select c.claimed_at ` + pgFromPartClaims + `
 						order by c.claimed_at desc limit 1 offset {halfSampleOffset}) as late
 				from ` + pgPartList + `
 			)
 			select case when early < late then {sampleSize} else (select count(*) from (
-				select 1 ` + pgPartClaims + ` limit {sampleSize}
+				select 1 ` + pgFromPartClaims + ` limit {sampleSize}
 			) few) end, to_json(early), to_json(late)
 			from part order by first`),
 

@@ -11,17 +11,17 @@ const (
 				select (select min(c.subscriber_id) from main.idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
 			)`
 
-	// sqliteSubscriberClaims selects the claims of subscriber s.
-	sqliteSubscriberClaims = `from main.idempotency_claim c where c.subscriber_id = s.id`
+	// sqliteFromSubscriberClaims selects the claims of subscriber s.
+	sqliteFromSubscriberClaims = `from main.idempotency_claim c where c.subscriber_id = s.id`
 
-	// sqliteMessageClaim selects the claim of stored message p.
-	sqliteMessageClaim = `from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
+	// sqliteFromMessageClaim selects the claim of stored message p.
+	sqliteFromMessageClaim = `from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id`
 
 	// sqliteUnpublishedTotals has each subscriber's number of events with stored messages, and the
 	// time of the oldest.
 	sqliteUnpublishedTotals = `unpublished as (
 				select p.subscriber_id, count(distinct p.event_id) as events,
-					min((select c.claimed_at ` + sqliteMessageClaim + `)) as oldest
+					min((select c.claimed_at ` + sqliteFromMessageClaim + `)) as oldest
 				from main.idempotency_produced_message p group by p.subscriber_id
 			)`
 
@@ -31,14 +31,14 @@ const (
 	// sqlitePartList has a row for each part of a period. $2 is the result of [partsAsJSON].
 	sqlitePartList = `(select json_extract(value, '$[0]') as first, json_extract(value, '$[1]') as last from json_each($2)) part`
 
-	// sqlitePartClaims selects the claims of subscriber $1 in one row of sqlitePartList.
-	sqlitePartClaims = `from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last`
+	// sqliteFromPartClaims selects the claims of subscriber $1 in one row of sqlitePartList.
+	sqliteFromPartClaims = `from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last`
 )
 
 // sqliteStatements returns the SQL for SQLite, where the tables are always in the main schema.
 func sqliteStatements(fill tables.Filler) Statements {
 	const (
-		inBatch     = `from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3`
+		fromBatch   = `from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3`
 		hasMessages = `exists (select 1 from main.idempotency_produced_message p
 				where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id)`
 	)
@@ -50,16 +50,16 @@ func sqliteStatements(fill tables.Filler) Statements {
 
 		unpublished: `select subscriber_id, event_id, topic, claimed_at, messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
-					(select c.topic ` + sqliteMessageClaim + `) as topic,
-					(select c.claimed_at ` + sqliteMessageClaim + `) as claimed_at
+					(select c.topic ` + sqliteFromMessageClaim + `) as topic,
+					(select c.claimed_at ` + sqliteFromMessageClaim + `) as claimed_at
 				from main.idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
 			) event where claimed_at <= ` + sqliteCutoff + ` order by claimed_at limit $3`,
 
 		stats: fill(sqliteSubscribers + `, ` + sqliteUnpublishedTotals + `
 			select s.id,
-				(select count(*) from (select 1 ` + sqliteSubscriberClaims + ` limit {maxCounted}) few),
-				(select min(c.claimed_at) ` + sqliteSubscriberClaims + `),
-				(select max(c.claimed_at) ` + sqliteSubscriberClaims + `),
+				(select count(*) from (select 1 ` + sqliteFromSubscriberClaims + ` limit {maxCounted}) few),
+				(select min(c.claimed_at) ` + sqliteFromSubscriberClaims + `),
+				(select max(c.claimed_at) ` + sqliteFromSubscriberClaims + `),
 				coalesce(u.events, 0), u.oldest
 			from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id`),
 		statsLimit: maxCountedClaims,
@@ -71,27 +71,27 @@ func sqliteStatements(fill tables.Filler) Statements {
 				order by claimed_at limit {batchSize}
 			) batch`),
 
-		purge:       `delete ` + inBatch + ` and not ` + hasMessages,
-		forgetBatch: `delete ` + inBatch + ` and topic not like $4 and not ` + hasMessages,
+		purge:       `delete ` + fromBatch + ` and not ` + hasMessages,
+		forgetBatch: `delete ` + fromBatch + ` and topic not like $4 and not ` + hasMessages,
 
-		countBatch: `select count(*), count(case when ` + hasMessages + ` then 1 end) ` + inBatch + ` and topic not like $4`,
+		countBatch: `select count(*), count(case when ` + hasMessages + ` then 1 end) ` + fromBatch + ` and topic not like $4`,
 
 		subscribersOf: sqliteSubscribers + `
-			select s.id from subscriber s where exists (select 1 ` + sqliteSubscriberClaims + ` and c.event_id = $1)`,
+			select s.id from subscriber s where exists (select 1 ` + sqliteFromSubscriberClaims + ` and c.event_id = $1)`,
 
 		// Each part is counted only up to 60 (sampleSize). If its 30th claim from the start is
 		// older than its 30th from the end, it has at least that many, so the query skips the
 		// count.
 		parts: fill(`with part as materialized (
 				select part.first, part.last,
-					(select c.claimed_at ` + sqlitePartClaims + `
+					(select c.claimed_at ` + sqliteFromPartClaims + `
 						order by c.claimed_at limit 1 offset {halfSampleOffset}) as early,
-					(select c.claimed_at ` + sqlitePartClaims + `
+					(select c.claimed_at ` + sqliteFromPartClaims + `
 						order by c.claimed_at desc limit 1 offset {halfSampleOffset}) as late
 				from ` + sqlitePartList + `
 			)
 			select case when early < late then {sampleSize} else (select count(*) from (
-				select 1 ` + sqlitePartClaims + ` limit {sampleSize}
+				select 1 ` + sqliteFromPartClaims + ` limit {sampleSize}
 			) few) end, early, late
 			from part order by first`),
 

@@ -59,14 +59,14 @@ type cursor struct {
 
 // openCursors returns a cursor at the highest position of each group. If a query fails, it returns
 // the cursors that it did open along with the error.
-func (idx index) openCursors(ctx context.Context, reader reader, t *tables.Tables) ([]*cursor, error) {
+func (idx index) openCursors(ctx context.Context, r reader, t *tables.Tables) ([]*cursor, error) {
 	if t.Sharding == nil {
-		return idx.openShardCursors(ctx, reader, t)
+		return idx.openShardCursors(ctx, r, t)
 	}
 
 	var cursors []*cursor
 	err := t.EachShard(ctx, func(shard *tables.Tables) error {
-		opened, err := idx.openShardCursors(ctx, reader, shard)
+		opened, err := idx.openShardCursors(ctx, r, shard)
 		cursors = append(cursors, opened...)
 		return err
 	})
@@ -75,17 +75,22 @@ func (idx index) openCursors(ctx context.Context, reader reader, t *tables.Table
 
 // openShardCursors is like [index.openCursors] for a single shard, or for a database without
 // shards.
-func (idx index) openShardCursors(ctx context.Context, reader reader, shard *tables.Tables) ([]*cursor, error) {
+func (idx index) openShardCursors(ctx context.Context, r reader, shard *tables.Tables) ([]*cursor, error) {
 	switch shard.Dialect.(type) {
 	case tables.PostgreSQL, tables.SQLite:
-		return idx.queryGroups(ctx, reader, shard)
+		return idx.queryGroups(ctx, r, shard)
+	default:
+		return idx.pageThroughGroups(ctx, r, shard)
 	}
+}
 
-	// MySQL's query returns one group at a time, in descending order.
+// pageThroughGroups opens a shard's cursors on MySQL, where groupsQuery returns one group at a
+// time, in descending order.
+func (idx index) pageThroughGroups(ctx context.Context, r reader, shard *tables.Tables) ([]*cursor, error) {
 	var cursors []*cursor
 	previousGroup := afterAllGroups
 	for {
-		opened, err := idx.queryGroups(ctx, reader, shard, previousGroup)
+		opened, err := idx.queryGroups(ctx, r, shard, previousGroup)
 		cursors = append(cursors, opened...)
 		if err != nil || len(opened) == 0 {
 			return cursors, err
@@ -95,16 +100,16 @@ func (idx index) openShardCursors(ctx context.Context, reader reader, shard *tab
 }
 
 // queryGroups runs groupsQuery once, and returns a cursor for each row.
-func (idx index) queryGroups(ctx context.Context, reader reader, shard *tables.Tables, args ...any) ([]*cursor, error) {
+func (idx index) queryGroups(ctx context.Context, r reader, shard *tables.Tables, args ...any) ([]*cursor, error) {
 	var cursors []*cursor
-	err := reader.read(ctx, shard, idx.groupsQuery, args, func(rows *sql.Rows) error {
+	err := r.read(ctx, shard, idx.groupsQuery, args, func(rows *sql.Rows) error {
 		var group, value string
 		if err := rows.Scan(&group, &value); err != nil {
 			return err
 		}
 
 		// The group can be searched even if its time doesn't parse, since queries use only the
-		// value.
+		// value. The error still ends the listing, so the shard's remaining groups get no cursor.
 		highest, err := idx.parsePosition(value)
 		cursors = append(cursors, &cursor{shard: shard, group: group, position: highest, batchSize: initialBatchSize})
 		return err
@@ -114,10 +119,10 @@ func (idx index) queryGroups(ctx context.Context, reader reader, shard *tables.T
 
 // lowerBound returns the position at which the cursor's next batch ends, or the floor if the batch
 // covers the rest of the group.
-func (idx index) lowerBound(ctx context.Context, reader reader, cursor *cursor) (position, error) {
+func (idx index) lowerBound(ctx context.Context, r reader, c *cursor) (position, error) {
 	bound := position{value: idx.floor}
-	args := []any{cursor.group, cursor.position.value, cursor.batchSize}
-	err := reader.read(ctx, cursor.shard, idx.boundQuery, args, func(rows *sql.Rows) error {
+	args := []any{c.group, c.position.value, c.batchSize}
+	err := r.read(ctx, c.shard, idx.boundQuery, args, func(rows *sql.Rows) error {
 		var value string
 		err := rows.Scan(&value)
 		if err != nil {

@@ -4,7 +4,8 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 
 // mySQLStatements returns the SQL for MySQL and MariaDB, in which {selectWithin} starts a SELECT
 // with a timeout (see [placeholders]). It lists groups one query at a time, because GROUP BY would
-// read the whole index if the statistics are stale.
+// read the whole index if the statistics are stale. CONCAT with one argument converts a time to
+// text.
 func mySQLStatements(fill tables.Filler) Statements {
 	const (
 		fromClaims = ` from {schema}idempotency_claim c force index (idempotency_claim_age) `

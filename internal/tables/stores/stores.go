@@ -48,7 +48,7 @@ func Open(
 	config tables.Config,
 	limit conns.Limit,
 ) (Parts, error) {
-	namedLevels, err := config.NamedLevels()
+	namedLevels, err := config.IsolationLevels()
 	if err != nil {
 		return Parts{}, err
 	}
@@ -81,26 +81,35 @@ func Open(
 // Operator combines the parts that operators use. The result is also an [idempotency.FailureLog],
 // so the web UI can list failed events even if it's given only a store's Operator field.
 func (p Parts) Operator() idempotency.Operator {
-	// others supplies the methods that are the same with or without a shard key.
-	type others struct {
-		*ledger.Table
-		idempotency.FailureLog
-		idempotency.OutboxLister
-	}
-	common := others{Table: p.Calls, FailureLog: p.Failures, OutboxLister: p.Outboxes}
+	common := operatorCommon{Table: p.Calls, FailureLog: p.Failures, OutboxLister: p.Outboxes}
 
 	if p.Tables.Sharding != nil {
-		return struct {
-			queries.Sharded
-			others
-		}{Sharded: queries.Sharded{Queries: p.Queries}, others: common}
+		return shardedOperator{Sharded: queries.Sharded{Queries: p.Queries}, operatorCommon: common}
 	}
-
-	return struct {
-		*queries.Queries
-		others
-	}{Queries: p.Queries, others: common}
+	return unshardedOperator{Queries: p.Queries, operatorCommon: common}
 }
+
+// operatorCommon supplies the methods that are the same with or without a shard key.
+type operatorCommon struct {
+	*ledger.Table
+	idempotency.FailureLog
+	idempotency.OutboxLister
+}
+
+type unshardedOperator struct {
+	*queries.Queries
+	operatorCommon
+}
+
+type shardedOperator struct {
+	queries.Sharded
+	operatorCommon
+}
+
+var (
+	_ idempotency.FailureLog = unshardedOperator{}
+	_ idempotency.FailureLog = shardedOperator{}
+)
 
 // attachPool sets the fields of t that depend on the store's connection pool.
 func attachPool(t *tables.Tables, access tables.Access, limit conns.Limit) {
