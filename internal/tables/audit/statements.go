@@ -62,7 +62,8 @@ func buildStatements(fill tables.Filler) Statements {
 	return Statements{
 		insertChanges: fill(`insert into {schema}idempotency_change ({shardColumn}changed_at, event_id, id, subscriber_id, changed_by, action, position) values `),
 
-		// In sharded tables, all entries have the shard key '0'.
+		// In sharded tables, all entries have the shard key '0'. The parameters have no numbers
+		// because this fragment is repeated for each row.
 		changeValues: fill("({ifSharded '0', }{now}, ?, ?, ?, ?, ?, ?)"),
 
 		// {ifSharded SQL} expands to the SQL only in sharded tables. Where two spaces follow the

@@ -34,7 +34,7 @@ func (t *Table) ForgetFailure(ctx context.Context, key idempotency.Key) (existed
 
 	var deleted int64
 	err = t.tables.Write(ctx, func(conn tables.Conn) (err error) {
-		deleted, err = tables.Affected(conn.ExecContext(ctx, t.forgetFailure, key.SubscriberID, key.EventID))
+		deleted, err = tables.Affected(conn.ExecContext(ctx, t.Statements.forgetFailure, key.SubscriberID, key.EventID))
 		return err
 	})
 	if err != nil {
@@ -46,7 +46,7 @@ func (t *Table) ForgetFailure(ctx context.Context, key idempotency.Key) (existed
 // ForgetIn deletes an event's failure as part of the transaction on conn. The caller must have
 // checked [Table.Exists] before taking conn, because that check may need a connection of its own.
 func (t *Table) ForgetIn(ctx context.Context, conn tables.Conn, key idempotency.Key) error {
-	_, err := conn.ExecContext(ctx, t.forgetFailure, key.SubscriberID, key.EventID)
+	_, err := conn.ExecContext(ctx, t.Statements.forgetFailure, key.SubscriberID, key.EventID)
 	return err
 }
 
@@ -63,7 +63,7 @@ func (t *Table) Purge(ctx context.Context, subscriberID string, olderThan time.D
 	}
 
 	err = t.tables.Write(ctx, func(conn tables.Conn) error {
-		_, err := conn.ExecContext(ctx, t.purgeFailures, subscriberID, olderThan.Seconds())
+		_, err := conn.ExecContext(ctx, t.Statements.purgeFailures, subscriberID, olderThan.Seconds())
 		return err
 	})
 	return tables.WrapError(action, err)
@@ -90,7 +90,7 @@ func (t *Table) deleteSettled(ctx context.Context, eventID string) error {
 
 func (t *Table) deleteSettledBatch(ctx context.Context, batch []failureRow) error {
 	// A conflict may have replaced the failure since we read it.
-	statement := t.forgetFailure + ` and outcome <> 'conflict'`
+	statement := t.Statements.forgetFailure + ` and outcome <> 'conflict'`
 
 	return t.tables.Write(ctx, func(conn tables.Conn) error {
 		for _, row := range batch {

@@ -27,7 +27,7 @@ var errNoFailureTable = fmt.Errorf("%w: the tables are too old to keep them; "+
 // Table gives access to a store's failures. Older schemas lack the underlying table, in which case
 // saving and deleting do nothing. It's safe for concurrent use.
 type Table struct {
-	Statements
+	Statements Statements
 
 	tables *tables.Tables
 
@@ -103,6 +103,7 @@ func (t *Table) On(shard *tables.Tables) *Table {
 		return t
 	}
 
+	// The first migration of a sharded store already creates the table.
 	log := &Table{Statements: t.Statements, tables: shard}
 	log.knownToExist.Store(true)
 	return log
@@ -130,7 +131,8 @@ func (t *Table) Exists(ctx context.Context) (bool, error) {
 }
 
 func (t *Table) upsert(ctx context.Context, conn tables.Conn, e idempotency.FailedEvent) error {
-	_, err := conn.ExecContext(ctx, t.saveFailure, e.SubscriberID, e.EventID, e.Topic, e.Outcome.String(), e.Error)
+	_, err := conn.ExecContext(ctx, t.Statements.saveFailure,
+		e.SubscriberID, e.EventID, e.Topic, e.Outcome.String(), e.Error)
 	return err
 }
 
@@ -169,7 +171,7 @@ func (t *Table) readUnsettled(ctx context.Context, eventID string, limit int) ([
 		return nil
 	}
 
-	err := t.tables.Read(ctx, t.failed, []any{eventID, limit}, tables.EachRow(scan))
+	err := t.tables.Read(ctx, t.Statements.failed, []any{eventID, limit}, tables.EachRow(scan))
 	return events, err
 }
 

@@ -53,7 +53,7 @@ func (t *Table) evictExcess(ctx context.Context, subscriberID string) error {
 // transaction, or events that fail at the same time would deadlock.
 func (t *Table) evict(ctx context.Context, subscriberID string, row failureRow) error {
 	return t.tables.Write(ctx, func(conn tables.Conn) error {
-		deleted, err := tables.Affected(conn.ExecContext(ctx, t.forgetFailure, subscriberID, row.EventID))
+		deleted, err := tables.Affected(conn.ExecContext(ctx, t.Statements.forgetFailure, subscriberID, row.EventID))
 		if err != nil {
 			return err
 		}

@@ -53,14 +53,17 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 func mySQLStatements(fill tables.Filler) Statements {
 	return Statements{
 		saveFailure: fill(`insert into {schema}idempotency_failure ({shardColumn}subscriber_id, event_id, topic, outcome, error, failed_at) values ({shardValue}$1, $2, $3, $4, $5, utc_timestamp(6))
-			on duplicate key update topic = $3, outcome = $4, error = $5, failed_at = utc_timestamp(6), times = times + 1`, "shardColumn", "shardValue"),
+			on duplicate key update topic = $3, outcome = $4, error = $5, failed_at = utc_timestamp(6), times = times + 1`,
+			"shardColumn", "shardValue"),
 
 		failed: fill(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, concat(f.failed_at), f.times from {schema}idempotency_failure f
 			where $1 in ('', {ifSharded `+tables.PlainID+`, }f.event_id) and (f.outcome = 'conflict' or not exists (
 				`+selectClaim+`
-			)) order by f.failed_at desc limit $2`, "ifSharded"),
+			)) order by f.failed_at desc limit $2`,
+			"ifSharded"),
 
-		forgetFailure: fill(`delete from {schema}idempotency_failure where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
+		forgetFailure: fill(`delete from {schema}idempotency_failure where {onShard}subscriber_id = $1 and event_id = $2`,
+			"onShard"),
 
 		purgeFailures: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and failed_at < utc_timestamp(6) - interval $2 second`),
 	}
@@ -93,11 +96,11 @@ const (
 	) is not null)`
 
 	// selectFailures has the columns of a [failureRow].
-	selectFailures = `select f.subscriber_id, f.event_id, ` + isFailureSettled + ` from `
+	selectFailures = `select f.subscriber_id, f.event_id, ` + isFailureSettled
 
 	// settledFailures finds the settled failures of one event ID, or all of them if the ID is
 	// empty.
-	settledFailures = selectFailures + `{schema}idempotency_failure f where $1 in ('', f.event_id) and ` + isFailureSettled + ` order by 1, 2`
+	settledFailures = selectFailures + ` from {schema}idempotency_failure f where $1 in ('', f.event_id) and ` + isFailureSettled + ` order by 1, 2`
 )
 
 // skipRetained skips the newest failures that fit into a full log, leaving room for the [Overflow]
@@ -107,7 +110,7 @@ var skipRetained = "limit " + strconv.Itoa(MaxEntries) + " offset " + strconv.It
 
 // excessFailures finds the failures to evict from a log with more than [MaxEntries] entries.
 // It takes the subscriber ID and [OverflowID], which is never evicted.
-var excessFailures = selectFailures + `(
+var excessFailures = selectFailures + ` from (
 		select subscriber_id, event_id, outcome from {schema}idempotency_failure
 		where subscriber_id = $1 and event_id <> $2 order by failed_at desc ` + skipRetained + `
 	) f where (select count(*) from {schema}idempotency_failure where subscriber_id = $1) > ` + strconv.Itoa(MaxEntries)

@@ -31,6 +31,9 @@ var featureByVersion = map[int]string{
 	changesVersion:   "the record of changes by people",
 }
 
+var errNoShardKey = fmt.Errorf("%w: the keyspace or its tables are sharded; "+
+	"name the shard key of messages with WithShardKey", idempotency.ErrSetup)
+
 // Inspect locates the store's tables and returns them along with their version. If the setup could
 // lose claims, the error wraps [idempotency.ErrSetup]. The caller must set the result's Access
 // field before using it.

@@ -66,7 +66,8 @@ func (postgreSQL) resolveSchema(ctx context.Context, db *sql.DB, set Set, schema
 }
 
 // chooseSchema decides which schema a table belongs in. Unless the user configured one, that's
-// normally the first usable schema on the search path.
+// normally the first usable schema on the search path, or an earlier one that has yet to be
+// created; see [createOrSkipEarlier].
 //
 // The hard case is when that schema lacks the table but a later one has it. The first schema may
 // have been created after the table, and then switching to it would lose every claim. But it may
@@ -86,19 +87,7 @@ func chooseSchema(ctx context.Context, db *sql.DB, schema, table string) (schema
 	// There's always a match, because the entries end with the fallback.
 	firstUsable := slices.IndexFunc(entries, func(e pathEntry) bool { return e.isUsable || !e.isInPath })
 	choice := chooseFirstOrLater(entries[firstUsable], entries[firstUsable+1:])
-
-	for _, unusable := range entries[:firstUsable] {
-		if unusable.isUserSchema || unusable.name == choice.schema.name {
-			continue
-		}
-		if unusable.isCreatable && !choice.schema.hasLibraryTables {
-			// There are no tables to keep, so Migrate can create the schema that the path asks for.
-			choice.schema = unusable
-			break
-		}
-		choice.skipped = append(choice.skipped, unusable.name)
-	}
-	return choice, nil
+	return createOrSkipEarlier(choice, entries[:firstUsable]), nil
 }
 
 // searchPathQuery takes a table, and returns the fields of [pathEntry] for each schema. It parses
@@ -179,6 +168,27 @@ func chooseFirstOrLater(first pathEntry, later []pathEntry) schemaChoice {
 		}
 	}
 	return schemaChoice{schema: first, hidden: hidden}
+}
+
+// createOrSkipEarlier adjusts a choice for the unusable schemas at the start of the search path. It
+// switches to the first one that the role can create, unless the chosen schema already has library
+// tables, and lists the ones it passes as skipped.
+//
+// It ignores "$user", which is on PostgreSQL's default path whether or not anyone wants that
+// schema.
+func createOrSkipEarlier(choice schemaChoice, earlier []pathEntry) schemaChoice {
+	for _, unusable := range earlier {
+		if unusable.isUserSchema || unusable.name == choice.schema.name {
+			continue
+		}
+		if unusable.isCreatable && !choice.schema.hasLibraryTables {
+			// There are no tables to keep, so Migrate can create the schema that the path asks for.
+			choice.schema = unusable
+			break
+		}
+		choice.skipped = append(choice.skipped, unusable.name)
+	}
+	return choice
 }
 
 // standsInFor reports whether the table in e should be used even though another schema comes first

@@ -19,17 +19,12 @@ const (
 	callTable = "idempotency_call"
 )
 
-var (
-	errNoShardKey = fmt.Errorf("%w: the keyspace or its tables are sharded; "+
-		"name the shard key of messages with WithShardKey", idempotency.ErrSetup)
-
-	errNoShardKeyColumn = fmt.Errorf("%w: the tables were created without WithShardKey, "+
-		"so their claims have no shard; see docs/guides/vitess.md", idempotency.ErrSetup)
-)
+var errNoShardKeyColumn = fmt.Errorf("%w: the tables were created without WithShardKey, "+
+	"so their claims have no shard; see docs/guides/vitess.md", idempotency.ErrSetup)
 
 // findSharding returns how the store's tables are sharded on Vitess, or nil if they neither have
 // nor need a shard key. It returns an error if an event's rows wouldn't all end up on the same
-// shard.
+// shard. The result's ShardKey may be nil; [Inspect] decides whether that's allowed.
 func findSharding(
 	ctx context.Context, dialect tables.Dialect, db *sql.DB, config tables.Config,
 ) (*tables.Sharding, error) {
@@ -64,13 +59,13 @@ func findSharding(
 		return nil, err
 	}
 	tablesExist := len(columns) > 0
-	hasShardKey := slices.Contains(columns, shardKeyColumn)
+	hasShardKeyColumn := slices.Contains(columns, shardKeyColumn)
 	needsShardKey := config.ShardKey != nil || keyspace.isSharded
 
-	if !hasShardKey && !needsShardKey {
+	if !hasShardKeyColumn && !needsShardKey {
 		return nil, nil
 	}
-	if tablesExist && !hasShardKey {
+	if tablesExist && !hasShardKeyColumn {
 		return nil, errNoShardKeyColumn
 	}
 	return sharding, nil

@@ -147,9 +147,12 @@ func (s Set) readStep(dialect tables.Dialect, file stepFile, previousVersion int
 	}
 	template := source + recordVersion
 
-	livePlaceholders := s.placeholders()
-	livePlaceholders["concurrently"] = "concurrently "
-	forLiveTables, err := migratePlaceholders.Fill(livePlaceholders.Expand(template))
+	// The set's placeholders go first, because they can appear inside a guard's argument.
+	liveTemplate := s.expandStep(template, "concurrently ")
+	newTemplate := s.expandStep(template, "")
+
+	// Both variants have the same placeholders, so it's enough for Fill to check one.
+	forLiveTables, err := migratePlaceholders.Fill(liveTemplate)
 	if err != nil {
 		return step{}, fmt.Errorf("migration %s: %w", file.path, err)
 	}
@@ -159,8 +162,15 @@ func (s Set) readStep(dialect tables.Dialect, file stepFile, previousVersion int
 		source:        source,
 		recordVersion: recordVersion,
 		forLiveTables: forLiveTables,
-		forNewTables:  migratePlaceholders.Expand(s.placeholders().Expand(template)),
+		forNewTables:  migratePlaceholders.Expand(newTemplate),
 	}, nil
+}
+
+// expandStep fills in the set's own placeholders, using the given SQL for {concurrently}.
+func (s Set) expandStep(template, concurrently string) string {
+	placeholders := s.placeholders()
+	placeholders["concurrently"] = concurrently
+	return placeholders.Expand(template)
 }
 
 func stepVersionError(filePath string) error {

@@ -77,8 +77,17 @@ var postgreSQLStatements = Statements{
 		) select 1 from gone`,
 }
 
+// moveLease copies an unexpired lease from the deleted message, "gone", to the next one. If the
+// lease already has a "batch" field, it keeps it, because the right side of || wins.
+const moveLease = `update {table} next set metadata = (jsonb_build_object('batch', gone."offset"::text) || gone.metadata::jsonb)::json from gone
+			where (gone.metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
+				and next."offset" = (select "offset" from {table} where "offset" > $1 order by "offset" limit 1 for update skip locked)`
+
 // findOnPostgreSQL lists the outboxes in the store's schema, whose prefix is $1, and in schemas
 // without a claims table. The joins rule out tables that lack an outbox's columns.
+//
+// It returns the schema prefix, the table name, and four booleans: the role can't read the table,
+// it may insert, it may update the metadata, and [defaultsToLocalTime].
 //
 // The privilege functions return NULL for a table that's being dropped, hence IS TRUE and IS NOT
 // TRUE. The test of relkind and relpersistence matches ordinary and partitioned tables that aren't
@@ -97,14 +106,9 @@ const findOnPostgreSQL = `select quote_ident(n.nspname) || '.', c.relname::text,
 
 // defaultsToLocalTime detects whether created_at defaults to local time: a default in UTC would
 // contain a constant, the name of the time zone. It inspects the raw expression because pg_get_expr
-// would block on a locked table.
+// would block on a locked table. The aliases c (the table) and t (its created_at column) come from
+// [findOnPostgreSQL].
 const defaultsToLocalTime = `exists (select from pg_attrdef d where d.adrelid = c.oid and d.adnum = t.attnum and d.adbin::text not like '%CONST %')`
-
-// moveLease copies an unexpired lease from the deleted message, "gone", to the next one. If the
-// lease already has a "batch" field, it keeps it, because the right side of || wins.
-const moveLease = `update {table} next set metadata = (jsonb_build_object('batch', gone."offset"::text) || gone.metadata::jsonb)::json from gone
-			where (gone.metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
-				and next."offset" = (select "offset" from {table} where "offset" > $1 order by "offset" limit 1 for update skip locked)`
 
 // selectWithLockTimeout starts a SELECT that waits at most one second for a locked table. MariaDB
 // obeys the first SQL comment, and MySQL the second.

@@ -61,8 +61,8 @@ func (tx nameTx) auditSubjectsWhere(
 	ctx context.Context, rows []row, condition string, conditionArgs ...any,
 ) ([]audit.Subject, error) {
 	list, ids := inListFunc(rows, func(r row) any { return r.id })
-	query := tx.expand(`select subscriber_id, event_id, {bytes uuid}, {bytes topic}, {bytes context}
-		from {schema}idempotency_parked p {byID} where id in ` + list + " and " + condition + " {bounded}")
+	query := tx.expand(`select subscriber_id, event_id, {selectBytes uuid}, {selectBytes topic}, {selectBytes context}
+		from {schema}idempotency_parked p {usePrimaryKey} where id in ` + list + " and " + condition + " {noLimit}")
 	return queryAll(ctx, tx.conn, scanAuditSubject, query, append(ids, conditionArgs...)...)
 }
 

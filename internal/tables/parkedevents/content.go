@@ -13,8 +13,8 @@ import (
 )
 
 // selectContent takes the maximum length of the payload and the row's ID.
-const selectContent = `select {bytes uuid}, {bytes metadata}, {bytes substr(payload, 1, ?)}, coalesce(length(payload), 0),
-			{bytes topic}, {bytes context}
+const selectContent = `select {selectBytes uuid}, {selectBytes metadata}, {selectBytes substr(payload, 1, ?)}, coalesce(length(payload), 0),
+			{selectBytes topic}, {selectBytes context}
 		from {schema}idempotency_parked where id = ? limit 1`
 
 // Content implements [parked.Operator]. It returns nil if the event is gone.

@@ -174,7 +174,7 @@ type storedMessage struct {
 
 	isRunning bool
 	hasClaim  bool
-	notes     []byte
+	notes     []byte // the "context" column
 	payload   []byte
 }
 
@@ -186,7 +186,7 @@ type storedMessage struct {
 // for that claim.
 const selectMessage = `select held_until > {now} or event_id = '' and leases > 0, despite_claim or (
 		` + countClaims + `
-	) > 0, {bytes substr(context, 1, ?)}, {bytes substr(payload, 1, ?)} from {schema}idempotency_parked p where id = ? limit 1`
+	) > 0, {selectBytes substr(context, 1, ?)}, {selectBytes substr(payload, 1, ?)} from {schema}idempotency_parked p where id = ? limit 1`
 
 // readMessage reads an event, truncating its notes and payload to maxBytes each.
 func (t *Table) readMessage(
@@ -211,8 +211,6 @@ func (t *Table) readMessage(
 
 // checkCorrectable returns the reason why the event can't be corrected right now, or nil.
 func (m storedMessage) checkCorrectable(c parked.Correction) error {
-	isSetAsideWithID := m.queueHash == "" && m.claim.EventID != "" && !m.hadNoID
-
 	switch {
 	case m.name != c.Name:
 		return parked.ErrChanged
@@ -224,11 +222,18 @@ func (m storedMessage) checkCorrectable(c parked.Correction) error {
 		return fmt.Errorf("%w: this event ID was processed, skipped or discarded before; "+
 			"look it up, and follow the advice there", parked.ErrDeclined)
 
-	case isSetAsideWithID:
-		// A newer timestamp in the corrected payload could get an old event past the replay
+	case m.isSetAsideWithID():
+		// Conflicts have a claim and were handled above, so we take the replay horizon to be the
+		// cause. A newer timestamp in the corrected payload could get an old event past the replay
 		// horizon.
 		return fmt.Errorf("%w: the replay horizon has refused the event, so it may have been processed; "+
 			"check its effects by hand", parked.ErrDeclined)
 	}
 	return nil
+}
+
+// isSetAsideWithID reports whether the event is outside any queue even though it arrived with an
+// event ID.
+func (m storedMessage) isSetAsideWithID() bool {
+	return m.queueHash == "" && m.claim.EventID != "" && !m.hadNoID
 }

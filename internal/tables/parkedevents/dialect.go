@@ -20,25 +20,25 @@ type dialect interface {
 	//
 	// Query plans:
 	//
-	//	{by index}          forces the use of idempotency_parked_<index>
-	//	{byID}              forces the use of the primary key
-	//	{bounded}           a huge LIMIT for MySQL's sql_select_limit and sql_safe_updates
+	//	{useIndex index}    forces the use of idempotency_parked_<index>
+	//	{usePrimaryKey}     forces the use of the primary key
+	//	{noLimit}           a huge LIMIT for MySQL's sql_select_limit and sql_safe_updates
 	//	{inIndexOrder col}  sorts a subquery by col, the next column of its index
 	//
 	// Binary data:
 	//
-	//	{bytes col}         selects a binary column for scanning with tables.Bytes
-	//	{raw col}           converts a text column to bytes
-	//	{isBytes col}       tests whether a binary column equals an argument
-	//	{inBytes col}       tests whether a binary column contains an argument
-	//	{inText col}        tests whether a text column contains an argument
+	//	{selectBytes col}   selects a binary column for scanning with tables.Bytes
+	//	{textToBytes col}   converts a text column to bytes
+	//	{bytesEqual col}    tests whether a binary column equals a ? parameter
+	//	{bytesContain col}  tests whether a binary column contains a ? parameter
+	//	{textContains col}  tests whether a text column contains a ? parameter
 	//
 	// Inserts:
 	//
 	//	{ignore}            skips duplicate keys; follows the word INSERT
 	//	{orNothing}         skips duplicate keys; follows the values
 	//	{orUpdate}          starts the assignments for a name that already exists
-	//	{ofName cols}       returns columns of the name that was inserted or updated
+	//	{returning cols}    returns columns of the name that was inserted or updated
 	//
 	// Locks:
 	//
@@ -49,15 +49,16 @@ type dialect interface {
 	//
 	// Batches:
 	//
-	//	{pairs}             turns a tables.KeyList into rows of (asked_line, asked_event)
+	//	{hashPairs}         turns a ? parameter (a tables.KeyList) into rows of
+	//	                    (asked_line, asked_event)
 	placeholders() tables.Placeholders
 
 	// gateCondition returns a condition that's true if the gate is closed, meaning that a queued
 	// event has the given queue hash or event hash. Both are SQL expressions.
 	//
 	// [New] derives two more placeholders from it: {gate} takes the hashes as arguments, and
-	// {gateOfPair} reads them from {pairs}. On MySQL, both accept a locking clause.
-	gateCondition(queueHash, eventHash string) string
+	// {gateOfPair} reads them from {hashPairs}. On MySQL, both accept a locking clause.
+	gateCondition(queueHashSQL, eventHashSQL string) string
 
 	// checkTables returns an error wrapping [errors.ErrUnsupported] if the parking tables are
 	// missing or the role may not read them. The schema is quoted and ends with a dot.

@@ -11,11 +11,14 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 )
 
-// isUnprocessed is false for a parked event p whose handler committed before the discard got the
-// claim. A claim with a different fingerprint doesn't count, because it belongs to another message.
-// The argument is a pattern for the topics of discarded events' claims.
+// isUnprocessed is true for a parked event p in any of these cases:
 //
-// The outer coalesce covers an event with no claim, and the inner one a missing fingerprint.
+//   - It was parked despite an existing claim, as a conflict is.
+//   - It has no claim.
+//   - Its claim comes from a discard. The argument is a pattern for the topics of such claims.
+//   - Its claim belongs to another message: both have a fingerprint, and the two differ.
+//
+// Otherwise, its handler committed before the discard got the claim.
 const isUnprocessed = `(despite_claim or coalesce((
 		select c.topic like ? or coalesce(c.fingerprint <> p.fingerprint, false)
 		from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
@@ -70,7 +73,7 @@ func (t *Table) discardInTx(ctx context.Context, conn tables.Conn, batch eventSe
 
 	// If this didn't free enough space, the next attempt to park a held message marks the name as
 	// full again.
-	if err := tx.exec(ctx, tx.noteRoom, tx.name); err != nil {
+	if err := tx.clearFull(ctx); err != nil {
 		return nil, err
 	}
 	return discarded, nil
@@ -88,8 +91,8 @@ func (t *Table) claimableRows(ctx context.Context, conn tables.Conn, rows []row)
 	// The condition on bytes is always true. Without it the index would cover the query, and stale
 	// statistics would make MySQL scan the whole index.
 	list, args := inListFunc(withID, func(r row) any { return r.eventHash })
-	query := t.expand("select event_hash from {schema}idempotency_parked {by event} where event_hash in " + list +
-		" and bytes >= 0 {bounded}")
+	query := t.expand("select event_hash from {schema}idempotency_parked {useIndex event} where event_hash in " + list +
+		" and bytes >= 0 {noLimit}")
 	parkedHashes, err := queryAll(ctx, conn, scanValue[string], query, args...)
 	if err != nil {
 		return nil, err

@@ -23,8 +23,19 @@ const (
 	sessionColumns = "@@autocommit, @@read_only, @@innodb_read_only"
 )
 
+// sessionState holds the values of [sessionColumns].
+type sessionState struct {
+	autocommit     string
+	readOnly       string
+	engineReadOnly string
+}
+
+func (s *sessionState) scanTargets() []any {
+	return []any{&s.autocommit, &s.readOnly, &s.engineReadOnly}
+}
+
 // sessionQuery runs a query that includes [sessionColumns], and scans those columns into session.
-type sessionQuery func(conn tables.Conn, session ...any) error
+type sessionQuery func(conn tables.Conn, session *sessionState) error
 
 // checkGateOnMySQL is the MySQL and Vitess part of [Table.CheckGate].
 //
@@ -34,8 +45,9 @@ type sessionQuery func(conn tables.Conn, session ...any) error
 func (t *Table) checkGateOnMySQL(ctx context.Context, conn tables.Conn, gate *parked.Gate, eventID string) error {
 	query, args, dest := t.GateQuery(gate, eventID)
 
-	isCurrent := t.queryOnSecondConn(ctx, func(second tables.Conn, session ...any) error {
-		columns := append([]any{dest}, session...)
+	isCurrent := t.queryOnSecondConn(ctx, func(second tables.Conn, session *sessionState) error {
+		// Neither gate query has an outer FROM clause, so more columns can be appended.
+		columns := append([]any{dest}, session.scanTargets()...)
 		return second.Scan(ctx, query+", "+sessionColumns+" limit 1", args, columns...)
 	})
 	if isCurrent {
@@ -53,14 +65,14 @@ func (t *Table) checkGateOnMySQL(ctx context.Context, conn tables.Conn, gate *pa
 func (t *Table) checkGatesOnMySQL(ctx context.Context, conn tables.Conn, gates *Gates) error {
 	query := t.expand("select " + sessionColumns + ", " + gatesOfPairs)
 
-	isCurrent := t.queryOnSecondConn(ctx, func(second tables.Conn, session ...any) error {
-		return gates.runQuery(ctx, second, query, session...)
+	isCurrent := t.queryOnSecondConn(ctx, func(second tables.Conn, session *sessionState) error {
+		return gates.runQuery(ctx, second, query, session.scanTargets()...)
 	})
 	if isCurrent {
 		return nil
 	}
 
-	lockingQuery := t.expand("select asked_event, {gateOfPair lock in share mode} from {pairs} {bounded}")
+	lockingQuery := t.expand("select asked_event, {gateOfPair lock in share mode} from {hashPairs} {noLimit}")
 	return gates.runQuery(ctx, conn, lockingQuery)
 }
 
@@ -108,14 +120,14 @@ func (t *Table) mayGetSecondConn(pool sql.DBStats) bool {
 // queryOrDiscardConn runs the query and reports whether its result is current. It removes the
 // connection from the pool if the query fails or autocommit is off.
 func (t *Table) queryOrDiscardConn(conn *sql.Conn, query sessionQuery) (bool, error) {
-	var autocommit, readOnly, engineReadOnly string
-	err := query(t.tables.On(conn), &autocommit, &readOnly, &engineReadOnly)
-	if err != nil || !tables.IsOn(autocommit) {
+	var session sessionState
+	err := query(t.tables.On(conn), &session)
+	if err != nil || !tables.IsOn(session.autocommit) {
 		t.tables.Discard(conn)
 		return false, err
 	}
 
-	isReplica := tables.IsOn(readOnly) || tables.IsOn(engineReadOnly)
+	isReplica := tables.IsOn(session.readOnly) || tables.IsOn(session.engineReadOnly)
 	return !isReplica, nil
 }
 

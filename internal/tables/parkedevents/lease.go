@@ -124,7 +124,8 @@ func (tx nameTx) leaseAndLoad(ctx context.Context, ids []int64, duration time.Du
 
 func (tx nameTx) startLeases(ctx context.Context, ids []int64, duration time.Duration) error {
 	list, idArgs := inList(ids)
-	statement := tx.expand(`update {schema}idempotency_parked {byID} set held_until = {now} + ?, leases = leases + 1 where id in ` + list + " {bounded}")
+	statement := tx.expand(`update {schema}idempotency_parked {usePrimaryKey} set held_until = {now} + ?, leases = leases + 1 where id in ` +
+		list + " {noLimit}")
 	args := append([]any{duration.Microseconds()}, idArgs...)
 	return tx.exec(ctx, statement, args...)
 }
@@ -132,7 +133,8 @@ func (tx nameTx) startLeases(ctx context.Context, ids []int64, duration time.Dur
 // loadLeased returns the events with the given IDs, in the same order.
 func (tx nameTx) loadLeased(ctx context.Context, ids []int64) ([]parked.Leased, error) {
 	list, idArgs := inList(ids)
-	query := tx.expand(selectLeased + " from {schema}idempotency_parked {byID} where id in " + list + " {bounded}")
+	query := tx.expand(selectLeased + " from {schema}idempotency_parked {usePrimaryKey} where id in " + list +
+		" {noLimit}")
 	scan := func(rows *sql.Rows, e *parked.Leased) error {
 		return scanLeased(rows, e)
 	}

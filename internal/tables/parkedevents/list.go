@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"slices"
+	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
@@ -15,8 +16,8 @@ const (
 
 // selectSummaries has the columns for [scanSummary], and must be followed by a condition. Its
 // arguments are the maximum lengths of the topic and the ordering key.
-const selectSummaries = `select id, name, subscriber_id, event_id, {bytes substr(topic, 1, ?)}, {bytes substr(event_key, 1, ?)}, state,
-			held_until > {now}, line is null, {bytes error}, error_group, attempts, case line_events when 0 then 0 else line_events - 1 end, bytes,
+const selectSummaries = `select id, name, subscriber_id, event_id, {selectBytes substr(topic, 1, ?)}, {selectBytes substr(event_key, 1, ?)}, state,
+			held_until > {now}, line is null, {selectBytes error}, error_group, attempts, case line_events when 0 then 0 else line_events - 1 end, bytes,
 			parked_at, case when error is not null then failed_at end, case when state in ('retrying', 'unavailable') then due_at end
 		from {schema}idempotency_parked where `
 
@@ -44,21 +45,19 @@ func newListFilter(q parked.Query) listFilter {
 	// Strings are compared as bytes, because the server may reject an operator's input as invalid
 	// text.
 	if q.Name != "" {
-		filter.and("{raw name} = ?", []byte(q.Name))
+		filter.and("{textToBytes name} = ?", []byte(q.Name))
 	}
 	if q.SubscriberID != "" {
-		filter.and("{raw subscriber_id} = ?", []byte(q.SubscriberID))
+		filter.and("{textToBytes subscriber_id} = ?", []byte(q.SubscriberID))
 	}
 	if q.Group != "" {
-		filter.and("{raw error_group} = ? and "+isHead, []byte(q.Group))
+		filter.and("{textToBytes error_group} = ? and "+isHead, []byte(q.Group))
 	}
 	if q.EventID != "" {
-		filter.and("{raw event_id} = ?", []byte(q.EventID))
+		filter.and("{textToBytes event_id} = ?", []byte(q.EventID))
 	}
 	if q.Search != "" {
-		const matchesSearch = `{inText event_id} or {inText name} or {inText subscriber_id} or {inBytes event_key} or {inBytes error} or {raw error_group} = ? and ` + isHead
-		search := []byte(q.Search)
-		filter.and(matchesSearch, search, search, search, search, search, search) // once per column
+		filter.andMatchesSearch(q.Search)
 	}
 
 	if q.SameKeyAs != 0 {
@@ -71,6 +70,20 @@ func newListFilter(q parked.Query) listFilter {
 func (f *listFilter) and(condition string, args ...any) {
 	f.condition += " and (" + condition + ")"
 	f.args = append(f.args, args...)
+}
+
+func (f *listFilter) andMatchesSearch(search string) {
+	// Each alternative takes the search text as its only argument.
+	alternatives := []string{
+		"{textContains event_id}",
+		"{textContains name}",
+		"{textContains subscriber_id}",
+		"{bytesContain event_key}",
+		"{bytesContain error}",
+		"{textToBytes error_group} = ? and " + isHead,
+	}
+	args := slices.Repeat([]any{[]byte(search)}, len(alternatives))
+	f.and(strings.Join(alternatives, " or "), args...)
 }
 
 func pageSize(limit int) int {

@@ -11,7 +11,8 @@ import (
 // Serializing changes this way keeps the queues and totals exact without having to count rows.
 //
 // A transaction that also needs claims must lock them first. Otherwise it would wait for a running
-// handler while it blocks every other change to the name.
+// handler while it blocks every other change to the name. The full lock order is claims, then one
+// of the [coordinator]'s locks if needed, then the name.
 type nameTx struct {
 	*Table
 
@@ -56,7 +57,7 @@ func (tx nameTx) exec(ctx context.Context, statement string, args ...any) error 
 // execOnRows completes an UPDATE or DELETE with a WHERE clause for the given rows, and runs it.
 func (tx nameTx) execOnRows(ctx context.Context, rows []row, statement string) error {
 	list, ids := inListFunc(rows, func(r row) any { return r.id })
-	return tx.exec(ctx, tx.expand(statement+" where id in "+list+" {bounded}"), ids...)
+	return tx.exec(ctx, tx.expand(statement+" where id in "+list+" {noLimit}"), ids...)
 }
 
 // addToNameTotal adds delta to the totals in the name's row. It doesn't update tx.total.

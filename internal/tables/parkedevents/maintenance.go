@@ -34,34 +34,34 @@ func (t *Table) Heartbeat(ctx context.Context, names []string) (skipped []string
 		return nil, nil
 	}
 
-	var served []string
+	var locked []string
 	err = t.transact(ctx, t.tables.Writers, mayBeLost, func(conn tables.Conn) (err error) {
-		served, err = t.tryLockNames(ctx, conn, names)
-		if err != nil || len(served) == 0 {
+		locked, err = t.tryLockNames(ctx, conn, names)
+		if err != nil || len(locked) == 0 {
 			return err
 		}
-		return t.saveHeartbeats(ctx, conn, served)
+		return t.saveHeartbeats(ctx, conn, locked)
 	})
 	if err != nil {
 		return nil, tables.WrapError("record that this instance retries parked events", err)
 	}
 
-	isServed := func(name string) bool { return slices.Contains(served, name) }
-	return slices.DeleteFunc(slices.Clone(names), isServed), nil
+	wasLocked := func(name string) bool { return slices.Contains(locked, name) }
+	return slices.DeleteFunc(slices.Clone(names), wasLocked), nil
 }
 
 // tryLockNames locks and returns the names whose rows exist and aren't locked already.
 func (t *Table) tryLockNames(ctx context.Context, conn tables.Conn, names []string) ([]string, error) {
 	list, args := inList(names)
 	query := t.expand("select name from {schema}idempotency_parked_name where name in " + list +
-		" {bounded} {skipLocked}")
+		" {noLimit} {skipLocked}")
 	return queryAll(ctx, conn, scanValue[string], query, args...)
 }
 
 func (t *Table) saveHeartbeats(ctx context.Context, conn tables.Conn, names []string) error {
 	list, args := inList(names)
-	statement := t.expand("update {schema}idempotency_parked_name {byID} set served_at = {now} where name in " +
-		list + " {bounded}")
+	statement := t.expand("update {schema}idempotency_parked_name {usePrimaryKey} set served_at = {now} where name in " +
+		list + " {noLimit}")
 	_, err := conn.ExecContext(ctx, statement, args...)
 	return err
 }
@@ -117,7 +117,7 @@ func (tx nameTx) recountQueues(ctx context.Context) error {
 
 	// Only the head has a nonzero line_events, so the sum is the queue's recorded length.
 	query := tx.expand(`select line, count(*), sum(bytes) from {schema}idempotency_parked
-		where name = ? and line is not null group by line having count(*) <> sum(line_events) {bounded}`)
+		where name = ? and line is not null group by line having count(*) <> sum(line_events) {noLimit}`)
 	miscounted, err := queryAll(ctx, tx.conn, scan, query, tx.name)
 	if err != nil {
 		return err

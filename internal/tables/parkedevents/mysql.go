@@ -16,42 +16,45 @@ import (
 // mySQL is the [dialect] for MySQL and Vitess.
 type mySQL struct{}
 
+// placeholders implements [dialect], which describes each entry.
 func (mySQL) placeholders() tables.Placeholders {
 	return tables.Placeholders{
-		"now":         "timestampdiff(microsecond, 19700101, utc_timestamp(6))", // since 1970-01-01
-		"claimTime":   "utc_timestamp(6)",
-		"byID":        "force index (primary)",
-		"by":          "force index (idempotency_parked_{arg})",
-		"bytes":       "{arg}",
-		"raw":         "{arg}",
-		"inBytes":     "instr({arg}, ?) > 0",
-		"inText":      "instr({arg}, ?) > 0",
-		"isBytes":     "{arg} = ?",
-		"orUpdate":    "on duplicate key update",
-		"orNothing":   "",
-		"ignore":      "ignore",
-		"forKeyShare": "",
-		"forUpdate":   "",
-		"skipLocked":  "for update skip locked",
+		"now":           "timestampdiff(microsecond, 19700101, utc_timestamp(6))", // since 1970-01-01
+		"claimTime":     "utc_timestamp(6)",
+		"usePrimaryKey": "force index (primary)",
+		"useIndex":      "force index (idempotency_parked_{arg})",
+		"selectBytes":   "{arg}",
+		"textToBytes":   "{arg}",
+		"bytesContain":  "instr({arg}, ?) > 0",
+		"textContains":  "instr({arg}, ?) > 0",
+		"bytesEqual":    "{arg} = ?",
+		"orUpdate":      "on duplicate key update",
+		"orNothing":     "",
+		"ignore":        "ignore",
+		"forKeyShare":   "",
+		"forUpdate":     "",
+		"skipLocked":    "for update skip locked",
 
-		// MySQL has no RETURNING, so a second statement reads the row.
-		"ofName": ";\nselect {arg} from {schema}idempotency_parked_name where name = $1 limit 1",
+		// MySQL has no RETURNING, so a second statement reads the row. $1 reuses the first
+		// statement's first argument, the name.
+		"returning": ";\nselect {arg} from {schema}idempotency_parked_name where name = $1 limit 1",
 
 		// With sql_safe_updates, the server rejects some plans unless the statement has a LIMIT.
-		"bounded": "limit 1000000000",
+		"noLimit": "limit 1000000000",
 
 		// MySQL reads in index order anyway, and an ORDER BY would make it sort all the rows.
 		"inIndexOrder": "",
 
 		// The argument becomes a subquery. The row of NULLs only gives names to its columns.
-		"pairs": "(select null as asked_line, null as asked_event union all ?) pairs where asked_event is not null",
+		"hashPairs": "(select null as asked_line, null as asked_event union all ?) pairs where asked_event is not null",
 	}
 }
 
-// gateCondition leaves {arg} in each subquery for an optional locking clause.
-func (mySQL) gateCondition(queueHash, eventHash string) string {
-	return `coalesce((select 1 from {schema}idempotency_parked force index (idempotency_parked_line) where line = ` + queueHash + ` limit 1 {arg}),
-			(select 1 from {schema}idempotency_parked force index (idempotency_parked_event) where event_hash = ` + eventHash + ` and line is not null limit 1 {arg}), 0)`
+// gateCondition leaves {arg} in each subquery for an optional locking clause. The column "line"
+// holds the queue hash.
+func (mySQL) gateCondition(queueHashSQL, eventHashSQL string) string {
+	return `coalesce((select 1 from {schema}idempotency_parked force index (idempotency_parked_line) where line = ` + queueHashSQL + ` limit 1 {arg}),
+			(select 1 from {schema}idempotency_parked force index (idempotency_parked_event) where event_hash = ` + eventHashSQL + ` and line is not null limit 1 {arg}), 0)`
 }
 
 func (mySQL) checkTables(ctx context.Context, db *sql.DB, schema string) error {

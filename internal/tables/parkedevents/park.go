@@ -17,7 +17,8 @@ func (t *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limi
 
 	maxBytes := min(cmp.Or(limits.Bytes, maxMessageBytes), maxMessageBytes)
 	if event.size.bytes > maxBytes {
-		return t.rejectTooLarge(ctx, event, fmt.Sprint("and the limit is ", maxBytes))
+		reason := fmt.Sprintf("it has %d bytes, and the limit is %d", event.size.bytes, maxBytes)
+		return t.rejectTooLarge(ctx, event.Name, reason)
 	}
 
 	var result parkResult
@@ -26,7 +27,9 @@ func (t *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limi
 		return err
 	})
 	if errors.Is(err, tables.ErrTooLong) {
-		return t.rejectTooLarge(ctx, event, "which may count twice; raise max_allowed_packet of the server")
+		reason := fmt.Sprintf("it has %d bytes, which may count twice; raise max_allowed_packet of the server",
+			event.size.bytes)
+		return t.rejectTooLarge(ctx, event.Name, reason)
 	}
 	if err != nil {
 		return tables.WrapError("park an event", err)
@@ -159,51 +162,23 @@ func (tx nameTx) insertEvent(ctx context.Context, event incomingEvent, queueTota
 	return tx.addToNameTotal(ctx, event.size)
 }
 
-// insertArgs returns the arguments for [Statements.insert]. [countOnPostgreSQL] depends on their
-// number and order. queueTotal is zero for an event that waits behind another, since only a head
-// carries totals.
-func (tx nameTx) insertArgs(event incomingEvent, queueTotal usage) []any {
-	return []any{
-		event.Name,
-		event.queueHash,
-		tx.revision, // place
-		queueTotal.events,
-		queueTotal.bytes,
-		event.size.bytes,
-		event.eventHash,
-		event.contentHash,
-		string(event.State),
-		event.group,
-		tx.revision, // joined
-		event.Attempts,
-		event.Failures,
-		event.DespiteClaim,
-		event.Delay.Microseconds(),
-		event.SubscriberID,
-		event.EventID,
-		blob(event.Error),
-		blob(event.Fingerprint),
-		blob(event.Topic),
-		blob(event.Key),
-		blob(event.Message.UUID),
-		blob(event.Context),
-		event.metadata,
-		blob(event.Message.Payload),
-	}
-}
-
-// rejectTooLarge returns [parked.ErrTooLarge] with the given detail. It also marks the name as
+// rejectTooLarge returns [parked.ErrTooLarge] with the given reason. It also marks the name as
 // full, because the web UI would otherwise show no trace of the message that's now held.
-func (t *Table) rejectTooLarge(ctx context.Context, event incomingEvent, detail string) error {
-	markErr := t.withNameLock(ctx, event.Name, func(tx nameTx) error {
+func (t *Table) rejectTooLarge(ctx context.Context, name, reason string) error {
+	markErr := t.withNameLock(ctx, name, func(tx nameTx) error {
 		return tx.markFull(ctx)
 	})
 
-	tooLarge := fmt.Errorf("%w: it has %d bytes, %s", parked.ErrTooLarge, event.size.bytes, detail)
+	tooLarge := fmt.Errorf("%w: %s", parked.ErrTooLarge, reason)
 	return errors.Join(tooLarge, tables.WrapError("park an event", markErr))
 }
 
 // markFull records that an event didn't fit, which operators see as [parked.Stats.IsFull].
 func (tx nameTx) markFull(ctx context.Context) error {
 	return tx.exec(ctx, tx.noteFull, tx.name)
+}
+
+// clearFull undoes [nameTx.markFull].
+func (tx nameTx) clearFull(ctx context.Context) error {
+	return tx.exec(ctx, tx.noteRoom, tx.name)
 }

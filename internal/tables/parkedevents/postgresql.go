@@ -13,33 +13,34 @@ import (
 // postgreSQL is the [dialect] for PostgreSQL.
 type postgreSQL struct{}
 
+// placeholders implements [dialect], which describes each entry.
 func (postgreSQL) placeholders() tables.Placeholders {
 	return tables.Placeholders{
-		"now":          "(extract(epoch from statement_timestamp()) * 1000000)::bigint",
-		"claimTime":    "now()",
-		"by":           "",
-		"byID":         "",
-		"bytes":        "encode({arg}, 'base64')",
-		"raw":          "convert_to({arg}, 'UTF8')",
-		"inBytes":      "position(?::bytea in {arg}) > 0",
-		"inText":       "position(?::bytea in convert_to({arg}, 'UTF8')) > 0",
-		"isBytes":      "{arg} = ?::bytea",
-		"orUpdate":     "on conflict (name) do update set",
-		"orNothing":    "on conflict do nothing",
-		"ignore":       "",
-		"ofName":       " returning {arg}",
-		"bounded":      "",
-		"inIndexOrder": "order by {arg}",
-		"forKeyShare":  "for key share",
-		"forUpdate":    "for update",
-		"skipLocked":   "for update skip locked",
+		"now":           "(extract(epoch from statement_timestamp()) * 1000000)::bigint",
+		"claimTime":     "now()",
+		"useIndex":      "",
+		"usePrimaryKey": "",
+		"selectBytes":   "encode({arg}, 'base64')",
+		"textToBytes":   "convert_to({arg}, 'UTF8')",
+		"bytesContain":  "position(?::bytea in {arg}) > 0",
+		"textContains":  "position(?::bytea in convert_to({arg}, 'UTF8')) > 0",
+		"bytesEqual":    "{arg} = ?::bytea",
+		"orUpdate":      "on conflict (name) do update set",
+		"orNothing":     "on conflict do nothing",
+		"ignore":        "",
+		"returning":     " returning {arg}",
+		"noLimit":       "",
+		"inIndexOrder":  "order by {arg}",
+		"forKeyShare":   "for key share",
+		"forUpdate":     "for update",
+		"skipLocked":    "for update skip locked",
 
-		"pairs": `(select k ->> 0 as asked_line, k ->> 1 as asked_event from json_array_elements(?::text::json) k) pairs`,
+		"hashPairs": `(select k ->> 0 as asked_line, k ->> 1 as asked_event from json_array_elements(?::text::json) k) pairs`,
 	}
 }
 
-func (postgreSQL) gateCondition(queueHash, eventHash string) string {
-	return "{schema}idempotency_parked_gate(" + queueHash + ", " + eventHash + ")"
+func (postgreSQL) gateCondition(queueHashSQL, eventHashSQL string) string {
+	return "{schema}idempotency_parked_gate(" + queueHashSQL + ", " + eventHashSQL + ")"
 }
 
 // checkTables consults the catalog rather than trying the tables, because the server logs every

@@ -1,15 +1,18 @@
 package parkedevents
 
+// In this file's SQL, "line" is the queue hash, "place" is an event's position in its queue, and
+// "joined" is the name's revision when the event joined its error group.
+
 // gatesOnPostgreSQL replaces [Statements.Gates]. Calling the gate function for each event takes the
 // server almost as long as the rest of the batch. So if the table is small relative to the batch,
 // as it usually is, this query reads the whole table once instead.
 //
-// Its only argument is the batch as JSON, which both $1 and {pairs} refer to.
+// Its only argument is the batch as JSON, which both $1 and {hashPairs} refer to.
 const gatesOnPostgreSQL = `select asked_event,
 		case when ` + isTableSmall + ` then jsonb_exists_any((
 			` + selectQueuedHashes + `
 		), array[asked_line, asked_event]) else {gateOfPair} end
-	from {pairs}`
+	from {hashPairs}`
 
 // isTableSmall is true if the table has at most 8 bytes for each byte of the batch's JSON.
 const isTableSmall = `(select pg_relation_size('{schema}idempotency_parked') <= 8 * octet_length($1::text))`
@@ -17,18 +20,6 @@ const isTableSmall = `(select pg_relation_size('{schema}idempotency_parked') <= 
 // selectQueuedHashes returns the queue hash and event hash of every queued event as the keys of a
 // JSON object. The object serves as a set, so its values mean nothing.
 const selectQueuedHashes = `select coalesce(jsonb_object_agg(line, 0) || jsonb_object_agg(event_hash, 0), '{}') from {schema}idempotency_parked where line is not null`
-
-// countOnPostgreSQL is a prefix for [Statements.insert] that adds the event to the totals of its
-// queue and name. It shares the insert's 25 arguments, in which $1 is the name and $6 the event's
-// size.
-//
-// $26 is the ID of the head to update. It may match no row: [nameTx.insertEvent] passes 0 when
-// there's no head or the head's totals are already saved, and then only the name's totals change.
-const countOnPostgreSQL = `with of_line as (
-		update {schema}idempotency_parked set line_events = line_events + 1, line_bytes = line_bytes + $6 where id = $26
-	), of_name as (
-		update {schema}idempotency_parked_name set events = events + 1, bytes = bytes + $6 where name = $1
-	) `
 
 // finishOnPostgreSQL deletes finished events, promotes and leases the events behind them, and
 // updates the name's totals. It returns each leased event with the position of its request. Its

@@ -13,7 +13,7 @@ import (
 type scanFunc[T any] func(rows *sql.Rows, dest *T) error
 
 // queryAll runs a query on conn and returns all its rows. If the result breaks off, it returns the
-// rows so far along with the error.
+// rows so far along with the error. If a row can't be scanned, it returns no rows.
 func queryAll[T any](ctx context.Context, conn tables.Conn, scan scanFunc[T], query string, args ...any) ([]T, error) {
 	var results []T
 	collect := func(rows *sql.Rows) error {

@@ -45,5 +45,5 @@ func (t *Table) retryInTx(ctx context.Context, conn tables.Conn, batch eventSet)
 }
 
 func (tx nameTx) makeDue(ctx context.Context, rows []row) error {
-	return tx.execOnRows(ctx, rows, "update {schema}idempotency_parked {byID} set state = 'retrying', due_at = {now}")
+	return tx.execOnRows(ctx, rows, "update {schema}idempotency_parked {usePrimaryKey} set state = 'retrying', due_at = {now}")
 }

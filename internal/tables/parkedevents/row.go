@@ -86,7 +86,7 @@ func findRow(ctx context.Context, conn tables.Conn, query string, args ...any) (
 // findRows returns the rows with the given IDs that still exist and pass the filter, oldest first.
 func (t *Table) findRows(ctx context.Context, conn tables.Conn, ids []int64, filter func(row) bool) ([]row, error) {
 	list, args := inList(ids)
-	query := t.expand(selectRows + "{byID} where id in " + list + " order by id {bounded}")
+	query := t.expand(selectRows + "{usePrimaryKey} where id in " + list + " order by id {noLimit}")
 	rows, err := queryAll(ctx, conn, scanRow, query, args...)
 	if err != nil {
 		return nil, err

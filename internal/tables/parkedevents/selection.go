@@ -55,8 +55,9 @@ func (t *Table) resolveSelection(ctx context.Context, s parked.Selection) ([]eve
 
 	case s.Name != "":
 		// Leave out events whose handler committed part of its work, since their writes need
-		// repairing first.
-		const isNotHalfDone = "not (despite_claim and {inBytes error})"
+		// repairing first. They're recognized by [fault.HalfDoneText] in the stored error, so that
+		// text must not change. It binds to the parameter inside {bytesContain}.
+		const isNotHalfDone = "not (despite_claim and {bytesContain error})"
 		const anyRevision = math.MaxInt64
 		return t.resolveHeads(ctx, s.Name, anyRevision, isNotHalfDone, []byte(fault.HalfDoneText))
 
@@ -70,7 +71,7 @@ func (t *Table) resolveSelection(ctx context.Context, s parked.Selection) ([]eve
 func (t *Table) resolveHeads(
 	ctx context.Context, name string, maxRevision int64, condition string, conditionArg any,
 ) ([]eventSet, error) {
-	query := t.expand("select id " + fromHeads + " and " + condition + " {bounded}")
+	query := t.expand("select id " + fromHeads + " and " + condition + " {noLimit}")
 	ids, err := queryPool(ctx, t, scanValue[int64], query, name, conditionArg)
 	if err != nil {
 		return nil, err
@@ -95,8 +96,8 @@ func (t *Table) resolveIDs(ctx context.Context, ids []int64) ([]eventSet, error)
 	idsByName := make(map[string][]int64)
 	for batch := range slices.Chunk(newestFirst, maxActionBatch) {
 		list, args := inList(batch)
-		query := t.expand("select id, name from {schema}idempotency_parked {byID} where id in " + list +
-			" order by id desc {bounded}")
+		query := t.expand("select id, name from {schema}idempotency_parked {usePrimaryKey} where id in " + list +
+			" order by id desc {noLimit}")
 		rows, err := queryPool(ctx, t, scan, query, args...)
 		if err != nil {
 			return nil, err

@@ -13,6 +13,7 @@ import (
 // sqlite is the [dialect] for SQLite.
 type sqlite struct{}
 
+// placeholders implements [dialect], which describes each entry.
 func (sqlite) placeholders() tables.Placeholders {
 	const (
 		unixEpochJulianDay = "2440587.5"
@@ -21,32 +22,32 @@ func (sqlite) placeholders() tables.Placeholders {
 	)
 
 	return tables.Placeholders{
-		"now":          "cast(" + unixMillis + " as integer) * 1000",
-		"claimTime":    "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
-		"byID":         "",
-		"by":           "indexed by idempotency_parked_{arg}",
-		"bytes":        "cast({arg} as blob)",
-		"raw":          "cast({arg} as blob)",
-		"inBytes":      "instr({arg}, ?) > 0",
-		"inText":       "instr(cast({arg} as blob), ?) > 0",
-		"isBytes":      "cast({arg} as blob) = ?",
-		"orUpdate":     "on conflict (name) do update set",
-		"orNothing":    "on conflict do nothing",
-		"ignore":       "",
-		"ofName":       " returning {arg}",
-		"bounded":      "",
-		"inIndexOrder": "order by {arg}",
-		"forKeyShare":  "",
-		"forUpdate":    "",
-		"skipLocked":   "",
+		"now":           "cast(" + unixMillis + " as integer) * 1000",
+		"claimTime":     "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
+		"usePrimaryKey": "",
+		"useIndex":      "indexed by idempotency_parked_{arg}",
+		"selectBytes":   "cast({arg} as blob)",
+		"textToBytes":   "cast({arg} as blob)",
+		"bytesContain":  "instr({arg}, ?) > 0",
+		"textContains":  "instr(cast({arg} as blob), ?) > 0",
+		"bytesEqual":    "cast({arg} as blob) = ?",
+		"orUpdate":      "on conflict (name) do update set",
+		"orNothing":     "on conflict do nothing",
+		"ignore":        "",
+		"returning":     " returning {arg}",
+		"noLimit":       "",
+		"inIndexOrder":  "order by {arg}",
+		"forKeyShare":   "",
+		"forUpdate":     "",
+		"skipLocked":    "",
 
-		"pairs": `(select json_extract(value, '$[0]') as asked_line, json_extract(value, '$[1]') as asked_event from json_each(?))`,
+		"hashPairs": `(select json_extract(value, '$[0]') as asked_line, json_extract(value, '$[1]') as asked_event from json_each(?))`,
 	}
 }
 
-func (sqlite) gateCondition(queueHash, eventHash string) string {
-	return `exists (select 1 from main.idempotency_parked indexed by idempotency_parked_line where line = ` + queueHash + `)
-			or exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event where event_hash = ` + eventHash + " and line is not null)"
+func (sqlite) gateCondition(queueHashSQL, eventHashSQL string) string {
+	return `exists (select 1 from main.idempotency_parked indexed by idempotency_parked_line where line = ` + queueHashSQL + `)
+			or exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event where event_hash = ` + eventHashSQL + ` and line is not null)`
 }
 
 func (sqlite) checkTables(ctx context.Context, db *sql.DB, schema string) error {

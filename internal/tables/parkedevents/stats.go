@@ -17,8 +17,8 @@ const countStuck = "count(case state when 'stuck' then 1 end)"
 const selectStats = `select n.name, max(n.events), max(n.bytes), max(served_at), max(served_at) > {now} - ?, max(full_at) > {now} - ?,
 			count(case state when 'retrying' then 1 end), count(case state when 'unavailable' then 1 end), ` + countStuck + `,
 			min(parked_at), min(case state when 'stuck' then parked_at end)
-		from {schema}idempotency_parked_name n left join {schema}idempotency_parked p {by due} on p.name = n.name and ` + isHead + `
-		where served_at > {now} - ? or exists (select 1 from {schema}idempotency_parked e {by due} where e.name = n.name)
+		from {schema}idempotency_parked_name n left join {schema}idempotency_parked p {useIndex due} on p.name = n.name and ` + isHead + `
+		where served_at > {now} - ? or exists (select 1 from {schema}idempotency_parked e {useIndex due} where e.name = n.name)
 		group by n.name order by n.name limit 10000`
 
 // Stats implements [parked.Operator].
@@ -51,9 +51,9 @@ func scanStats(rows *sql.Rows, s *parked.Stats) error {
 
 // selectGroups summarizes the error groups, each with the error of its oldest event. Groups with
 // stuck events come first, and larger groups before smaller ones.
-const selectGroups = `select g.*, (select {bytes error} from {schema}idempotency_parked where id = first_id) from (
+const selectGroups = `select g.*, (select {selectBytes error} from {schema}idempotency_parked where id = first_id) from (
 			` + selectGroupTotals + `
-		) g order by stuck = 0, events desc, first_id {bounded}`
+		) g order by stuck = 0, events desc, first_id {noLimit}`
 
 // selectGroupTotals has every column for [scanGroup] except the error. It takes the maximum number
 // of groups.
@@ -90,7 +90,7 @@ func scanGroup(rows *sql.Rows, g *parked.Group) error {
 
 // selectErrors returns the error of each event in a group. It takes the name, group and revision of
 // a [groupToken].
-const selectErrors = "select {bytes error} " + fromHeads + " and error_group = ? and joined <= ? {bounded}"
+const selectErrors = "select {selectBytes error} " + fromHeads + " and error_group = ? and joined <= ? {noLimit}"
 
 // Errors implements [parked.Operator].
 func (t *Table) Errors(ctx context.Context, token string, limit int) (parked.Errors, error) {
