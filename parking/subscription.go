@@ -136,11 +136,11 @@ func subscribeWithCapacity(
 	// times to an inner one that announces a limit of its own.
 	var once sync.Once
 	var share *capacityShare
-	announce := contract.CapacityFunc(func(owner message.Subscriber, concurrency int) {
+	announce := func(owner message.Subscriber, concurrency int) {
 		once.Do(func() {
 			share = joinCapacity(owner, concurrency)
 		})
-	})
+	}
 
 	ctx = context.WithValue(ctx, contract.CapacityKey{}, announce)
 	received, err := pause.Subscribe(ctx, inner, topic)
