@@ -128,8 +128,8 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 		checkedLocations: new(sync.Map),
 		logger:           cfg.logger,
 	}
-	if cfg.orderingKey != nil {
-		o.orderingKey = &cfg.orderingKey
+	if cfg.orderingKey != nil && *cfg.orderingKey != nil {
+		o.orderingKey = cfg.orderingKey
 	}
 	return o, nil
 }

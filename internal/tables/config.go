@@ -38,7 +38,7 @@ type Config struct {
 	levels *map[string]sql.IsolationLevel
 
 	// hasEmptyID records that WithIsolation was given an empty subscriber ID. Options can't return
-	// errors, so IsolationLevels reports it.
+	// errors, so NamedLevels reports it.
 	hasEmptyID bool
 
 	// outboxes holds the names passed to WithOutboxMigration.
@@ -82,9 +82,9 @@ func (c *Config) NameLevel(level sql.IsolationLevel, subscriberIDs []string) {
 	}
 }
 
-// IsolationLevels validates the levels passed to WithIsolation and returns them by subscriber ID.
+// NamedLevels validates the levels passed to WithIsolation and returns them by subscriber ID.
 // The empty ID stands for all other subscribers.
-func (c *Config) IsolationLevels() (map[string]sql.IsolationLevel, error) {
+func (c *Config) NamedLevels() (map[string]sql.IsolationLevel, error) {
 	if c.levels == nil {
 		return nil, nil
 	}

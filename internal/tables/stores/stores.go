@@ -48,7 +48,7 @@ func Open(
 	config tables.Config,
 	limit conns.Limit,
 ) (Parts, error) {
-	namedLevels, err := config.IsolationLevels()
+	namedLevels, err := config.NamedLevels()
 	if err != nil {
 		return Parts{}, err
 	}
