@@ -36,54 +36,67 @@ type slotPool struct {
 	// lastTaken is when an event last took a shared slot.
 	lastTaken atomic.Pointer[time.Time]
 
-	subscriptions atomic.Int64
+	// reservations is a semaphore that limits how many subscriptions reserve a slot.
+	reservations chan struct{}
+
+	// subscriptionsStarted counts every subscription, including those that have ended. The second
+	// one closes secondStarted.
+	subscriptionsStarted atomic.Int64
+	secondStarted        chan struct{}
 }
 
 func newSlotPool(size int) slotPool {
 	return slotPool{
-		taken:        make(chan struct{}, size),
-		freeReserved: make(chan struct{}, size),
+		taken:         make(chan struct{}, size),
+		freeReserved:  make(chan struct{}, size),
+		reservations:  make(chan struct{}, maxReservations(size)),
+		secondStarted: make(chan struct{}),
 	}
 }
 
-// holdReservation turns shared slots into reserved ones on behalf of a new subscription. It blocks
-// until ctx is canceled, and then turns them back.
-func (p *slotPool) holdReservation(ctx context.Context) {
-	others := p.subscriptions.Add(1) - 1
-	defer p.subscriptions.Add(-1)
-
-	needed := p.reservationsNeeded(others)
-	granted := 0
-	for granted < needed && ctx.Err() == nil {
-		select {
-		case p.taken <- struct{}{}:
-			p.freeReserved <- struct{}{}
-			granted++
-		case <-ctx.Done():
-		}
-	}
-
-	<-ctx.Done()
-
-	for range granted {
-		<-p.freeReserved
-		p.returnShared()
-	}
-}
-
-// reservationsNeeded returns how many slots a new subscription should reserve, given the number of
-// other subscriptions.
-func (p *slotPool) reservationsNeeded(others int64) int {
-	// A topic can use one reserved slot itself, so only the other topics' reservations count.
-	maxOthers := int64(cap(p.taken) / slotsPerReservation)
-	if others == 0 || others > maxOthers {
+// maxReservations returns how many of a pool's slots may be reserved.
+func maxReservations(size int) int {
+	if size < slotsPerReservation {
 		return 0
 	}
-	if others == 1 {
-		// Reserve a slot for the first subscription too, which didn't need one while it was alone.
-		return 2
+
+	// A topic can use one reserved slot itself, so that one doesn't count toward the limit.
+	return size/slotsPerReservation + 1
+}
+
+// holdReservation turns a shared slot into a reserved one on behalf of a new subscription. It
+// blocks until ctx is canceled, and then turns the slot back.
+func (p *slotPool) holdReservation(ctx context.Context) {
+	started := p.subscriptionsStarted.Add(1)
+	if started == 2 {
+		close(p.secondStarted)
 	}
-	return 1
+
+	// The first subscription needs no reservation while it's alone.
+	select {
+	case <-p.secondStarted:
+	case <-ctx.Done():
+		return
+	}
+
+	// If there are too many subscriptions, this one waits for another to end.
+	select {
+	case p.reservations <- struct{}{}:
+		defer func() { <-p.reservations }()
+	case <-ctx.Done():
+		return
+	}
+
+	select {
+	case p.taken <- struct{}{}:
+		defer p.returnShared()
+	case <-ctx.Done():
+		return
+	}
+
+	p.freeReserved <- struct{}{}
+	<-ctx.Done()
+	<-p.freeReserved
 }
 
 // returnShared makes one more shared slot available.

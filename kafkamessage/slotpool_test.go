@@ -1,6 +1,7 @@
 package kafkamessage
 
 import (
+	"context"
 	"strconv"
 	"testing"
 	"testing/synctest"
@@ -86,5 +87,32 @@ func TestAFreeSharedSlotSparesTheReservedOne(t *testing.T) {
 
 		require.Len(t, all.freeReserved, 1)
 		release()
+	}
+}
+
+func TestRemainingTopicsKeepTheirReservedSlots(t *testing.T) {
+	t.Parallel()
+
+	// Eight slots allow three reservations, so a fourth topic gets one only when another ends.
+	for _, topics := range []int{3, 4} {
+		for ending := range topics {
+			synctest.Test(t, func(t *testing.T) {
+				pool := newSlotPool(8)
+				var cancels []context.CancelFunc
+				for range topics {
+					ctx, cancel := context.WithCancel(t.Context())
+					cancels = append(cancels, cancel)
+					go pool.holdReservation(ctx)
+					synctest.Wait()
+				}
+				require.Len(t, pool.freeReserved, 3)
+
+				cancels[ending]()
+				synctest.Wait()
+
+				require.Len(t, pool.freeReserved, topics-1, "after topic %d of %d ended", ending+1, topics)
+				require.Len(t, pool.taken, topics-1)
+			})
+		}
 	}
 }
