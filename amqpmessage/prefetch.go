@@ -33,9 +33,7 @@ func (c *consumer) start() error {
 	startedAt := time.Now()
 	queue, err := c.sub.connection.inspectQueue(c.sub.queue)
 	if err != nil {
-		// Consuming may still work, so go on without crash protection. If the connection or the
-		// queue is gone, register reports it.
-		return c.register(c.fullPrefetch())
+		return c.startWithoutCrashProtection(err)
 	}
 
 	hasBacklog := queue.Messages != 0
@@ -61,6 +59,20 @@ func (c *consumer) start() error {
 	default:
 		return c.register(c.fullPrefetch())
 	}
+}
+
+// startWithoutCrashProtection registers a consumer that couldn't inspect its queue, since consuming
+// may still work.
+func (c *consumer) startWithoutCrashProtection(inspectErr error) error {
+	// If the connection or the queue is gone, this error is the only one worth reporting.
+	if err := c.register(c.fullPrefetch()); err != nil {
+		return err
+	}
+
+	c.sub.logger.Error("Cannot inspect the queue, so a crash loop could push every prefetched message to the "+
+		"delivery limit; check the user's permissions and the connection's channel limit",
+		inspectErr, c.sub.logFields)
+	return nil
 }
 
 // needsCrashProtection reports whether it's worth risking the order of messages to keep them from
