@@ -115,6 +115,7 @@ func (c *cli) executeAndReport(ctx context.Context, prepared *change, confirmed 
 
 	// A bulk change can fail partway through, and what it did until then still has to be reported.
 	if err == nil || prepared.execution.events > 0 {
+		logChange(ctx, c.store, osUserName(), prepared.changeRequest, err, c.printable(prepared).logDetails()...)
 		c.reportChange(ctx, prepared)
 	}
 	return err

@@ -8,10 +8,8 @@ import (
 	"strings"
 )
 
-// reportChange logs a change that has taken effect, and tells the user about it.
+// reportChange tells the user about a change that has taken effect.
 func (c *cli) reportChange(ctx context.Context, done *change) {
-	logChange(ctx, c.store, osUserName(), done.changeRequest, nil, c.printable(done).logDetails()...)
-
 	fmt.Fprintln(c.out, cliNotice(done))
 	if c.isWaitingForResume(ctx, done) {
 		fmt.Fprintln(c.out, retryPausedText)
