@@ -8,6 +8,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
 // StreamResults switches a vtgate session to streaming, which lifts the limits of 10,000 rows and
@@ -46,8 +47,7 @@ func FindVitess(ctx context.Context, db *sql.DB) (Vitess, bool, error) {
 	)
 	row := db.QueryRowContext(ctx, "select @@transaction_mode, @@workload, @@enable_system_settings")
 	err := row.Scan(&transactionMode, &workload, &acceptsSettings)
-	if number, _ := drivers.MySQLCode(err); number != 0 {
-		// The server itself rejected the query, so it isn't vtgate.
+	if isQueryRejected(err) {
 		return Vitess{}, false, nil
 	}
 	if err != nil {
@@ -73,6 +73,13 @@ func FindVitess(ctx context.Context, db *sql.DB) (Vitess, bool, error) {
 		ResetLevel: "set session transaction isolation level " + ParseLevel(level).String(),
 		Level:      level,
 	}, true, nil
+}
+
+// isQueryRejected reports whether a MySQL server objected to the query itself. A server that's
+// overloaded or shutting down returns an error too, but would do so for any query.
+func isQueryRejected(err error) bool {
+	number, _ := drivers.MySQLCode(err)
+	return number != 0 && sqlstate.Fault(err) != idempotency.FaultDatabase
 }
 
 // On wraps a vtgate connection so that it can run the library's statements.
