@@ -84,3 +84,16 @@ func TestForgetSinceCautionsIfItFindsNoEvent(t *testing.T) {
 
 	require.Contains(t, out, "check the subscriber ID and the time")
 }
+
+func TestDiscardingOneOfSeveralEventsEndsTheFullWarning(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.stick(t, "first", "no rate", "")
+	s.stick(t, "second", "no rate", "")
+	require.ErrorIs(t, s.park(t.Context(), "third", parked.Failure{State: parked.Stuck}), parked.ErrFull)
+	require.Contains(t, s.run(t, "status"), "Parking was full")
+
+	s.run(t, "discard-parked", "billing", "first")
+
+	require.NotContains(t, s.run(t, "status"), "Parking was full")
+}

@@ -192,6 +192,25 @@ func TestBatch(t *testing.T) {
 		require.Empty(t, b.logs.With("one by one"), "a handler that is added after Run gets batches")
 	})
 
+	inBubble(t, "DoesNotGoToAStoppedHandlerThatAPlainOneReplaced", func(t *testing.T) {
+		b := newBatching(t)
+		b.middleware(t, b.store).Install(b.Router)
+		b.addConsumer("other", "others", createLabel)
+		old := idempotency.AddBatchHandler(b.Router, "count", "orders", make(eagerSubscriber),
+			func([]*message.Message) error { return nil })
+		b.start(t)
+		old.Stop()
+		<-old.Stopped()
+		b.AddConsumerHandler("count", "orders", b.in, func(msg *message.Message) error {
+			return b.handle([]*message.Message{msg})
+		})
+		require.NoError(t, b.RunHandlers(t.Context()))
+
+		b.together(orders("a", "b")...)
+
+		require.ElementsMatch(t, []string{"lone", "a", "b"}, b.mem.Effects())
+	})
+
 	inBubble(t, "IsBoundedInEventsAndBytes", func(t *testing.T) {
 		b := setupBatching(t)
 		var many []*message.Message

@@ -133,6 +133,20 @@ func TestMarksOfACall(t *testing.T) {
 			}
 		})
 	}
+	// The outage outlasts the delivery's final attempt to delete the record.
+	inBubble(t, "LeaveNoRecordAfterALongOutage", func(t *testing.T) {
+		s := openShop(t)
+		s.failFor(time.Hour, idempotency.Permanent(idempotency.ErrNotExecuted))
+		recoversAt := time.Now().Add(time.Minute)
+		s.ledger.end = func() error {
+			if time.Now().Before(recoversAt) {
+				return errDown
+			}
+			return nil
+		}
+
+		require.Zero(t, s.payAll(t, 1, 1))
+	})
 	inBubble(t, "LeaveNoRecordIfTheDatabaseFails", func(t *testing.T) {
 		s := openShop(t)
 		s.failFor(time.Hour, idempotency.Permanent(idempotency.ErrNotExecuted))

@@ -164,6 +164,21 @@ func TestFailedBatch(t *testing.T) {
 		require.ErrorContains(t, b.results["b"][0].Err, "committed part of its work")
 	})
 
+	inBubble(t, "DoesNotCommitAnEventThatWasNackedWhileItRan", func(t *testing.T) {
+		b := setupBatching(t)
+		msgs := orders("a", "b")
+		b.then = func(batch []*message.Message) error {
+			if slices.Contains(eventIDs(batch), "b") {
+				msgs[1].Nack()
+			}
+			return nil
+		}
+
+		b.together(msgs...)
+
+		require.Equal(t, []string{"lone", "a"}, b.mem.Effects())
+	})
+
 	for _, others := range [][]string{nil, {"lone", "a"}} {
 		inBubble(t, fmt.Sprint("DoesNotCommitAnEventWhoseNestedHandlerGaveUp/", others), func(t *testing.T) {
 			b := newBatching(t)

@@ -20,6 +20,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"ForwardsOnlyItsOwnMessages":               simulated(testForwardsOnlyItsOwnMessages),
 		"RefusesNames":                             simulated(testRefusesNames),
 		"GoesOnBesideAFailingInstance":             simulated(testGoesOnBesideAFailingInstance),
+		"FailingInstanceStandsBy":                  testFailingInstanceStandsBy,
 		"GoesOnBesideAHangingInstance":             simulated(testGoesOnBesideAHangingInstance),
 		"GoesOnBesideASlowInstance":                simulated(testGoesOnBesideASlowInstance),
 		"WaitsForASlowPublisher":                   simulated(testWaitsForASlowPublisher),

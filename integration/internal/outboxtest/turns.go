@@ -10,6 +10,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
@@ -33,6 +34,31 @@ func testGoesOnBesideAFailingInstance(t *testing.T, db *sql.DB) {
 	for sick.Next(t).UUID != "3" {
 		continue
 	}
+}
+
+// Deleting the oldest message looks like another instance's progress, but leaves the lease free for
+// the failing instance to take.
+func testFailingInstanceStandsBy(t *testing.T, d dbtest.Driver) {
+	d.Simulate(t, func(t *testing.T) {
+		store := d.Open(t)
+		box := Open(t, store.Pool)
+		Publish(t, store.Pool, box, Numbered("a", 10)...)
+		sick := NewBroker()
+		sick.Refuse = func(msg *message.Message) error {
+			sick.Messages <- msg
+			return errors.New("not connected")
+		}
+		Forward(t, box, sick)
+		require.Equal(t, "a0", sick.Next(t).UUID)
+
+		// The failing instance polls once a second, so it sees progress every time.
+		for range 9 {
+			<-time.After(700 * time.Millisecond)
+			require.True(t, Discard(t, store, defaultTable, Head(t, store, defaultTable).Number))
+		}
+
+		require.Equal(t, "a9", sick.Next(t).UUID, "it tries again only when the progress stops")
+	})
 }
 
 func testGoesOnBesideAHangingInstance(t *testing.T, db *sql.DB) {
