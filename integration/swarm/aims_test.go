@@ -80,6 +80,8 @@ var aims = map[string]string{
 var furtherAims = map[string][]string{
 	// The connection breaks while the answer of a call is saved.
 	"A deployment leaves no uncertain call": {"call=plain bad-provider= parking= poison-queue=on bad-database=on cuts=on lost-commits=on crashes= backlog="},
+	// The rule's main aim mostly draws Repeat.
+	"Repeat and Find settle a call without a person": {"call=find bad-provider=on backlog="},
 	// A batch has its own code for the log line.
 	"The log names each event that lacks work": {deploying + "handler=batch|ordered delivery=keyed"},
 	// On pgx, package sqlstore has a first and a last round trip of its own.
