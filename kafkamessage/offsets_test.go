@@ -1,6 +1,8 @@
 package kafkamessage_test
 
 import (
+	"encoding/binary"
+	"fmt"
 	"net"
 	"sync/atomic"
 	"testing"
@@ -82,6 +84,7 @@ func TestTheTopicIsWatchedAfterAFailedLookup(t *testing.T) {
 	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, network
 	messages := topic.subscribe(topic.subscriber(1, func(c *kafka.SubscriberConfig) { c.OverwriteSaramaConfig = &config }))
 	receive(t, messages) // keeps Sarama from fetching
+	require.Contains(t, fmt.Sprint(topic.logger.Captured()), "cannot read the topic's ID")
 
 	require.NoError(t, topic.admin.DeleteTopic(topic.name))
 	topic.create(1)
@@ -105,8 +108,13 @@ func (n *withoutTopicIDs) Dial(network, address string) (net.Conn, error) {
 type connWithoutTopicIDs struct{ net.Conn }
 
 func (c connWithoutTopicIDs) Write(request []byte) (int, error) {
-	const metadataVersion10 = "\x00\x03\x00\x0a"
-	if string(request[4:8]) == metadataVersion10 {
+	const (
+		metadataAPI         = 3
+		firstVersionWithIDs = 10
+	)
+	api := binary.BigEndian.Uint16(request[4:])
+	version := binary.BigEndian.Uint16(request[6:])
+	if api == metadataAPI && version >= firstVersionWithIDs {
 		return 0, net.ErrClosed
 	}
 	return c.Conn.Write(request)
