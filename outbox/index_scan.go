@@ -31,8 +31,8 @@ type tableScan struct {
 	// startAt is when the scan started or, before its first step, when it's due.
 	startAt time.Time
 
-	// hasFoundNew is set once the scan has found a message to add to the index.
-	hasFoundNew bool
+	// added counts the messages that the scan has added to the index.
+	added int
 
 	// skipsNew is set when the index is full. It stays set for the rest of the scan, or a later
 	// message could overtake one that was skipped.
@@ -54,6 +54,14 @@ type scanStep struct {
 // needsScanStep reports whether the index is short of work, and a scan is due or in progress.
 func (idx *index) needsScanStep() bool {
 	return idx.needsReadyQueues() && !time.Now().Before(idx.scan.startAt)
+}
+
+// pollDelay returns how long the next poll can wait without holding up a scan.
+func (idx *index) pollDelay() time.Duration {
+	if !idx.needsReadyQueues() {
+		return pollInterval
+	}
+	return min(time.Until(idx.scan.startAt), pollInterval)
 }
 
 // readStep reads the next step of the scan, without changing the index.
@@ -79,7 +87,6 @@ func (idx *index) readStep(ctx context.Context, d dialect, q querier) (*scanStep
 	if len(newEntries) == 0 {
 		return step, nil
 	}
-	step.scan.hasFoundNew = true
 
 	// The new messages have to be loaded to compute their ordering keys. If they don't all fit in
 	// memory, rewind the scan so that the next step picks up the rest.
@@ -138,6 +145,7 @@ func (idx *index) applyStep(step *scanStep, hashKey func(storedMessage) uint64) 
 	}
 
 	idx.scan = step.scan
+	idx.scan.added += len(step.newMessages)
 	if idx.scan.isAtEnd() {
 		idx.finishScan()
 	}
@@ -151,13 +159,15 @@ func (idx *index) finishScan() {
 	idx.indexed = idx.scanned
 	idx.scanned = offsetSet{}
 
+	if idx.scan.added > 0 {
+		idx.scan = tableScan{startAt: nextPassAt(idx.scan.startAt, idx.scan.added)}
+		return
+	}
+
 	// After a scan that found nothing new, wait about as long as it took, to limit the load on the
 	// database.
-	var delay time.Duration
-	if !idx.scan.hasFoundNew {
-		elapsed := time.Since(idx.scan.startAt)
-		delay = min(max(elapsed, pollInterval), maxScanDelay)
-	}
+	elapsed := time.Since(idx.scan.startAt)
+	delay := min(max(elapsed, pollInterval), maxScanDelay)
 	idx.scan = tableScan{startAt: time.Now().Add(delay)}
 }
 

@@ -137,11 +137,14 @@ func (f *keyedForwarder) pollAndStartRuns(ctx, graceCtx context.Context) (time.D
 	f.startRuns(ctx, graceCtx, result.runs)
 	f.checkBrokerHealth()
 
-	if result.scanStep == nil {
-		return pollInterval, nil
+	if step := result.scanStep; step != nil {
+		f.index.applyStep(step, f.hashOrderingKey)
+		if len(step.newMessages) > 0 {
+			// It takes another poll to start the runs for these messages.
+			return 0, nil
+		}
 	}
-	f.index.applyStep(result.scanStep, f.hashOrderingKey)
-	return min(time.Until(f.index.scan.startAt), pollInterval), nil
+	return f.index.pollDelay(), nil
 }
 
 // hashOrderingKey returns the hash of a message's ordering key. It returns unknownKeyHash if the
@@ -176,9 +179,9 @@ func (f *keyedForwarder) logKeyPanic(msg *message.Message, recovered any) {
 	f.logger.Error(text, err, watermill.LogFields{"table": f.outbox.table})
 }
 
-// waitForNextPoll sleeps for delay, or until a run ends or a handler commits a message. It ignores
-// commits while this instance is waiting for the lease or its publisher is failing, since it
-// couldn't act on them.
+// waitForNextPoll sleeps for delay, or until finished runs need a poll or a handler commits a
+// message. It ignores commits while this instance is waiting for the lease or its publisher is
+// failing, since it couldn't act on them.
 func (f *keyedForwarder) waitForNextPoll(ctx context.Context, delay time.Duration) {
 	var wakeups <-chan struct{}
 	isWaitingForLease := f.tableState != tableEmpty && !f.hasLease()
@@ -186,11 +189,27 @@ func (f *keyedForwarder) waitForNextPoll(ctx context.Context, delay time.Duratio
 		wakeups = f.waker.wakeups
 	}
 
-	select {
-	case <-wakeups:
-		f.index.skipScanDelay()
-	case <-f.runEnded:
-	case <-time.After(delay):
-	case <-ctx.Done():
+	due := time.After(delay)
+	for {
+		select {
+		case <-f.runEnded:
+			f.collectRuns()
+			if f.runsNeedPoll() {
+				return
+			}
+		case <-wakeups:
+			f.index.skipScanDelay()
+			return
+		case <-due:
+			return
+		case <-ctx.Done():
+			return
+		}
 	}
+}
+
+// runsNeedPoll reports whether to poll right after a run has ended. Unless another run could start,
+// it's cheaper to wait for the remaining ones and delete all their messages together.
+func (f *keyedForwarder) runsNeedPoll() bool {
+	return len(f.index.ready) > 0 || len(f.runs) == 0
 }

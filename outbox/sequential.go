@@ -16,9 +16,12 @@ const slowPublishThreshold = time.Second
 type pollDelay struct {
 	duration time.Duration
 
-	// endsOnCommit lets a commit cut the wait short. It's set only if the forwarder is simply idle,
+	// endsOnCommit lets a commit cut the wait short. It's set only if the forwarder has caught up,
 	// since a new message doesn't fix a failure or free another instance's lease.
 	endsOnCommit bool
+
+	// continuesPass means that there's no wait, because the forwarder hasn't caught up yet.
+	continuesPass bool
 }
 
 // sequentialForwarder publishes messages one at a time, in order. It leases a batch, publishes it,
@@ -36,10 +39,15 @@ type sequentialForwarder struct {
 
 	// failedOffset is the offset of the latest message that couldn't be published.
 	failedOffset int64
+
+	// A pass is the series of batches that it takes to catch up. passStartedAt is when the current
+	// one began, and passMessages counts the messages it has found.
+	passStartedAt time.Time
+	passMessages  int
 }
 
 func newSequentialForwarder(f *forwarder) *sequentialForwarder {
-	return &sequentialForwarder{forwarder: f}
+	return &sequentialForwarder{forwarder: f, passStartedAt: time.Now()}
 }
 
 // loop forwards batches until ctx is canceled or the table has been drained.
@@ -52,7 +60,13 @@ func (f *sequentialForwarder) loop(ctx context.Context) {
 			return
 		}
 
+		if delay.continuesPass {
+			continue
+		}
+
 		f.waitForNextPoll(ctx, delay)
+		f.passStartedAt = time.Now()
+		f.passMessages = 0
 	}
 }
 
@@ -68,16 +82,20 @@ func (f *sequentialForwarder) forwardBatch(ctx context.Context) pollDelay {
 
 	if len(messages) > 0 {
 		f.publishBatch(ctx, messages)
+		f.passMessages += len(messages)
 	}
 
 	switch {
 	case f.lastPublishErr != nil:
 		// Healthy instances poll more often than this, so one of them will get the next lease.
 		return pollDelay{duration: retryInterval}
-	case len(messages) > 0:
-		return pollDelay{duration: 0}
-	case f.lastPublishWasSlow:
+	case isFullBatch(messages), len(messages) > 0 && f.isDraining():
+		return pollDelay{continuesPass: true}
+	case len(messages) == 0 && f.lastPublishWasSlow:
 		return pollDelay{duration: yieldInterval}
+	case f.passMessages > 0:
+		nextPass := nextPassAt(f.passStartedAt, f.passMessages)
+		return pollDelay{duration: time.Until(nextPass), endsOnCommit: true}
 	default:
 		return pollDelay{duration: pollInterval, endsOnCommit: f.tableState == tableEmpty}
 	}

@@ -35,6 +35,16 @@ type batchLease struct {
 	isReleased bool
 }
 
+// isFullBatch reports whether a batch has probably left messages in the table. A batch stops before
+// the message that would exceed maxBatchBytes, so it can be full well below that size.
+func isFullBatch(messages []storedMessage) bool {
+	size := 0
+	for _, stored := range messages {
+		size += len(stored.envelope)
+	}
+	return len(messages) == maxBatchMessages || size >= maxBatchBytes/2
+}
+
 // publishBatch publishes leased messages in order until one fails or time runs out. It then deletes
 // the published messages and releases the lease. Any others are left for the next batch.
 func (f *sequentialForwarder) publishBatch(ctx context.Context, messages []storedMessage) {
