@@ -154,9 +154,9 @@ func (f *forwarder) peek(ctx context.Context) {
 	hasMessages, err := f.outbox.hasMessages(ctx)
 	switch {
 	case err != nil:
-		// The query ran without the outbox's session settings, so its error isn't worth reporting.
-		// The transaction that follows will either succeed, or report the problem and replace the
-		// connection.
+		// A peek can be inconclusive, and it runs without the outbox's session settings, so its
+		// error isn't worth reporting. The transaction that follows will either succeed, or report
+		// the problem and replace the connection.
 		f.tableState = tableUnknown
 	case hasMessages:
 		f.tableState = tableHasMessages

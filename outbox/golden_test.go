@@ -59,6 +59,9 @@ var goldenAnswers = goldentest.Answers{
 	"select id, length":        {1, 1},
 	`select (select "offset"`:  {1},
 	`select coalesce((select`:  {1},
+
+	"and has_sequence_privilege(sequence,": {"'shop.idempotency_outbox_pkey'", "'shop.idempotency_outbox_offset_seq'", 15},
+	"with server as materialized":          {1, 2, 777, 2, "10:10:"},
 }
 
 func record(t *testing.T, server *goldentest.Server) *goldentest.File {
@@ -81,9 +84,9 @@ func record(t *testing.T, server *goldentest.Server) *goldentest.File {
 		require.NoError(t, tx.Rollback())
 		s.writeConn.Store(conn)
 	}
-	f.Add("peek")(d.peek(ctx, conn))
 	f.Add("begin")(d.begin(ctx, conn))
 	f.Add("first")(d.firstOffset(ctx, conn))
+	f.Add("peek")(d.peek(ctx, conn))
 	f.Add("last")(d.lastOffset(ctx, conn))
 	f.Add("list")(d.list(ctx, conn, 1, 2, 3))
 	f.Add("load")(d.load(ctx, conn, []int64{1, 2}))

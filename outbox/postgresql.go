@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"math"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -27,6 +28,9 @@ type postgreSQL struct {
 	// payloadType is the SQL type of the payload column. It's bytea unless the user has changed the
 	// column, which is supported for backward compatibility.
 	payloadType string
+
+	// bookmarks is nil if the table doesn't support them. Every poll then starts at its beginning.
+	bookmarks *bookmarker
 }
 
 func migratePostgreSQL(ctx context.Context, db *sql.DB, cfg config) error {
@@ -55,6 +59,13 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 	err = db.QueryRowContext(ctx, pgInspectQuery, p.table).Scan(&p.database, &p.payloadType, &cannotLease)
 	if err != nil {
 		return nil, err
+	}
+
+	p.bookmarks, err = openBookmarker(ctx, db, p.table)
+	if err != nil && !errors.Is(err, errNoBookmarks) {
+		const text = "idempotency: outbox can't skip forwarded messages when it polls, so it will slow down during " +
+			"backups; fix the error and restart"
+		cfg.log().WarnContext(ctx, text, "table", p.table, "err", err)
 	}
 
 	if cannotLease {
@@ -135,7 +146,8 @@ func (postgreSQL) locate(ctx context.Context, q querier) (location, error) {
 
 // checkPrivileges uses EXPLAIN, which checks a statement's privileges without running it.
 func (p postgreSQL) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
-	if _, err := tx.ExecContext(ctx, "explain "+p.expand(pgTakeBatchQuery), pgTakeBatchArgs()...); err != nil {
+	args := pgTakeBatchArgs(allOffsets())
+	if _, err := tx.ExecContext(ctx, "explain "+p.expand(pgTakeBatchQuery), args...); err != nil {
 		return err
 	}
 
@@ -144,29 +156,67 @@ func (p postgreSQL) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
 	return err
 }
 
+// These are the results of a peek, other than zero for an empty table.
+const (
+	pgPeekHasMessages = iota + 1
+	pgPeekStandby
+	pgPeekStaleBookmark
+)
+
 // peek uses Exec because drivers don't prepare a statement for it. A prepared statement would keep
 // the plan it got while the table was empty, and later scan a whole backlog. Exec can't return
 // values, so the query encodes its result as the number of rows.
 func (p postgreSQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
-	const (
-		rowsIfMessages = 1
-		rowsIfStandby  = 2
-	)
-	query := fmt.Sprintf(`select generate_series(1, case when pg_is_in_recovery() then %d
-	when (select "offset" from {table} order by "offset" limit 1) is not null then %d else 0 end)`,
-		rowsIfStandby, rowsIfMessages)
-
-	rows, err := tables.Affected(conn.ExecContext(ctx, p.expand(query)))
+	expression, err := p.peekExpression()
 	if err != nil {
 		return false, err
 	}
-	if rows == rowsIfStandby {
+	query := fmt.Sprintf("select generate_series(1, case when pg_is_in_recovery() then %d else %s end)",
+		pgPeekStandby, expression)
+
+	result, err := tables.Affected(conn.ExecContext(ctx, query))
+	switch {
+	case err != nil:
+		return false, err
+	case result == pgPeekStandby:
 		return false, errReplica
+	case result == pgPeekStaleBookmark:
+		return false, errStaleBookmark
+	default:
+		return result == pgPeekHasMessages, nil
 	}
-	return rows == rowsIfMessages, nil
+}
+
+func (p postgreSQL) peekExpression() (string, error) {
+	if p.bookmarks != nil {
+		return p.bookmarks.peekExpression()
+	}
+
+	const expression = `case when (select "offset" from {table} order by "offset" limit 1) is null then 0 else %d end`
+	return p.expand(fmt.Sprintf(expression, pgPeekHasMessages)), nil
+}
+
+// searchRange returns the offsets that a statement has to search for the table's first messages.
+func (p postgreSQL) searchRange(ctx context.Context, q querier) (offsetRange, error) {
+	if p.bookmarks == nil {
+		return allOffsets(), nil
+	}
+	return p.bookmarks.advance(ctx, q)
+}
+
+func allOffsets() offsetRange {
+	return offsetRange{
+		first: sql.NullInt64{Int64: math.MinInt64, Valid: true},
+		last:  sql.NullInt64{Int64: math.MaxInt64, Valid: true},
+	}
 }
 
 func (p postgreSQL) firstOffset(ctx context.Context, q querier) (sql.NullInt64, error) {
+	if p.bookmarks != nil {
+		waiting, err := p.bookmarks.advance(ctx, q)
+		return waiting.first, err
+	}
+
 	const query = `select (select "offset" from {table} order by "offset" limit 1)`
 
 	var first sql.NullInt64
@@ -183,6 +233,16 @@ func (p postgreSQL) lastOffset(ctx context.Context, q querier) (int64, error) {
 }
 
 func (p postgreSQL) list(ctx context.Context, q querier, after, last int64, limit int) ([]entry, error) {
+	isFirstPage := after == 0
+	if isFirstPage {
+		waiting, err := p.searchRange(ctx, q)
+		if err != nil || waiting.isEmpty() {
+			return nil, err
+		}
+		after = max(waiting.first.Int64, 1) - 1
+		last = min(last, waiting.last.Int64)
+	}
+
 	const query = `select "offset", coalesce({payloadSize}, 0) from {table}
 		where "offset" > $1 and "offset" <= $2 order by "offset" limit $3`
 	return queryEntries(ctx, q, p.expand(query), after, last, limit)

@@ -37,15 +37,15 @@ const (
 )
 
 // pgTakeBatchQuery takes the lease for $1 seconds (see [pgNewLease]) and returns a batch of up to
-// $2 messages and $3 bytes, unless another instance has the lease. If several rows share the first
-// offset, they all get the lease, so "limit 1" is needed to keep the join from duplicating
-// messages.
+// $2 messages and $3 bytes with offsets from $4 to $5, unless another instance has the lease. If
+// several rows share the first offset, they all get the lease, so "limit 1" is needed to keep the
+// join from duplicating messages.
 //
 // If any row in next is already leased, HAVING leaves the subquery without a row, so nothing is
 // updated and the batch is empty.
 const pgTakeBatchQuery = `with next as (
 		select "offset", {stamp} as stamp, payload, {isLeased} as is_leased, sum({payloadSize}) over (order by "offset") as size
-		from (select * from {table} order by "offset" limit $2) first
+		from (select * from {table} where "offset" between $4 and $5 order by "offset" limit $2) first
 	), lease as (
 		update {table} set metadata = {newLease}
 		where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not {isLeased}
@@ -54,8 +54,8 @@ const pgTakeBatchQuery = `with next as (
 	select next."offset", next.stamp, next.payload from next, (select "offset" from lease limit 1) lease
 	where next.size <= $3 or next."offset" = lease."offset" order by next."offset"`
 
-func pgTakeBatchArgs() []any {
-	return []any{leaseDuration.Seconds(), maxBatchMessages, maxBatchBytes}
+func pgTakeBatchArgs(waiting offsetRange) []any {
+	return []any{leaseDuration.Seconds(), maxBatchMessages, maxBatchBytes, waiting.first, waiting.last}
 }
 
 func (p postgreSQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
@@ -67,7 +67,12 @@ func (p postgreSQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, 
 		return nil, nil
 	}
 
-	return queryMessages(ctx, q, p.expand(pgTakeBatchQuery), pgTakeBatchArgs()...)
+	waiting, err := p.searchRange(ctx, q)
+	if err != nil || waiting.isEmpty() {
+		return nil, err
+	}
+
+	return queryMessages(ctx, q, p.expand(pgTakeBatchQuery), pgTakeBatchArgs(waiting)...)
 }
 
 func (p postgreSQL) setLeaseExpiry(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
@@ -87,9 +92,11 @@ func (p postgreSQL) setLeaseExpiry(ctx context.Context, q querier, firstOffset i
 // Discarding moves the lease to a later message and records the original offset under "batch".
 func (p postgreSQL) setMovedLeaseExpiry(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
 	const query = `update {table} set metadata = (metadata::jsonb || {newLease}::jsonb)::json
-	where "offset" = any (array(select "offset" from {table} order by "offset" limit $2)) and metadata ->> 'batch' = $3`
+	where "offset" = any (array(select "offset" from {table} where "offset" >= $4 order by "offset" limit $2))
+		and metadata ->> 'batch' = $3`
 
-	_, err := q.ExecContext(ctx, p.expand(query), ttl.Seconds(), maxBatchMessages, strconv.FormatInt(firstOffset, 10))
+	batch := strconv.FormatInt(firstOffset, 10)
+	_, err := q.ExecContext(ctx, p.expand(query), ttl.Seconds(), maxBatchMessages, batch, firstOffset)
 	return err
 }
 
@@ -97,7 +104,9 @@ func (p postgreSQL) setMovedLeaseExpiry(ctx context.Context, q querier, firstOff
 // that used to be first keep their copy of the lease until it's released or they're deleted.
 func (p postgreSQL) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (bool, error) {
 	// The query updates nothing if any of the first $2 messages is leased to someone other than $3.
-	const query = `with next as (select "offset", metadata from {table} order by "offset" limit $2)
+	const query = `with next as (
+		select "offset", metadata from {table} where "offset" between $4 and $5 order by "offset" limit $2
+	)
 	update {table} set metadata = ({newLease}::jsonb || jsonb_build_object('owner', $3::text))::json
 	where "offset" = (select min("offset") from next having not bool_or({isLeased} and metadata ->> 'owner' is distinct from $3))`
 
@@ -107,14 +116,27 @@ func (p postgreSQL) acquireOrRenewLease(ctx context.Context, q querier, owner in
 		return false, err
 	}
 
+	waiting, err := p.searchRange(ctx, q)
+	if err != nil || waiting.isEmpty() {
+		return false, err
+	}
+
 	ownerText := strconv.FormatInt(owner, 10)
-	return execAffected(ctx, q, p.expand(query), leaseDuration.Seconds(), maxBatchMessages, ownerText)
+	return execAffected(ctx, q, p.expand(query),
+		leaseDuration.Seconds(), maxBatchMessages, ownerText, waiting.first, waiting.last)
 }
 
 func (p postgreSQL) releaseLease(ctx context.Context, q querier, owner int64) error {
 	const query = `update {table} set metadata = '{}'
-	where "offset" = any (array(select "offset" from {table} order by "offset" limit $1)) and metadata ->> 'owner' = $2`
+	where "offset" = any (array(select "offset" from {table} where "offset" between $3 and $4 order by "offset" limit $1))
+		and metadata ->> 'owner' = $2`
 
-	_, err := q.ExecContext(ctx, p.expand(query), maxBatchMessages, strconv.FormatInt(owner, 10))
+	waiting, err := p.searchRange(ctx, q)
+	if err != nil || waiting.isEmpty() {
+		return err
+	}
+
+	ownerText := strconv.FormatInt(owner, 10)
+	_, err = q.ExecContext(ctx, p.expand(query), maxBatchMessages, ownerText, waiting.first, waiting.last)
 	return err
 }

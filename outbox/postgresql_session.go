@@ -44,6 +44,11 @@ func (postgreSQL) commit(ctx context.Context, conn *sql.Conn) error {
 	return tables.PostgreSQL{}.AwaitDurable(ctx, startedAt, exec)
 }
 
-func (postgreSQL) rollback(ctx context.Context, conn *sql.Conn) error {
+func (p postgreSQL) rollback(ctx context.Context, conn *sql.Conn) error {
+	// The bookmark may have moved past messages that the transaction had deleted.
+	if p.bookmarks != nil {
+		p.bookmarks.forget()
+	}
+
 	return execute(ctx, conn, "rollback")
 }

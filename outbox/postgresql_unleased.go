@@ -16,10 +16,13 @@ type postgreSQLUnleased struct {
 
 // pgLockFirstRowQuery runs instead of taking the lease. Locking a row writes to the WAL, which
 // makes COMMIT wait for the standbys.
-const pgLockFirstRowQuery = `select from {table} order by "offset" limit 1 for update`
+const pgLockFirstRowQuery = `select from {table} where "offset" >= $1 order by "offset" limit 1 for update`
 
 func (p postgreSQLUnleased) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
-	return execute(ctx, tx, "explain "+p.expand(pgLockFirstRowQuery), p.expand("explain delete from {table}"))
+	if _, err := tx.ExecContext(ctx, "explain "+p.expand(pgLockFirstRowQuery), 0); err != nil {
+		return err
+	}
+	return execute(ctx, tx, p.expand("explain delete from {table}"))
 }
 
 // delete is like [postgreSQL.delete], but never releases a moved lease, since the role isn't
@@ -31,7 +34,7 @@ func (p postgreSQLUnleased) delete(ctx context.Context, q querier, published []r
 }
 
 func (p postgreSQLUnleased) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
-	hasMessages, err := execAffected(ctx, q, p.expand(pgLockFirstRowQuery))
+	hasMessages, err := p.lockFirstRow(ctx, q)
 	if err != nil || !hasMessages {
 		return nil, err
 	}
@@ -49,9 +52,19 @@ func (postgreSQLUnleased) setLeaseExpiry(context.Context, querier, int64, time.D
 
 // acquireOrRenewLease succeeds for any owner, as long as the table isn't empty.
 func (p postgreSQLUnleased) acquireOrRenewLease(ctx context.Context, q querier, _ int64) (bool, error) {
-	return execAffected(ctx, q, p.expand(pgLockFirstRowQuery))
+	return p.lockFirstRow(ctx, q)
 }
 
 func (postgreSQLUnleased) releaseLease(context.Context, querier, int64) error {
 	return nil
+}
+
+// lockFirstRow locks the table's first message, and reports whether there is one.
+func (p postgreSQLUnleased) lockFirstRow(ctx context.Context, q querier) (bool, error) {
+	waiting, err := p.searchRange(ctx, q)
+	if err != nil || waiting.isEmpty() {
+		return false, err
+	}
+
+	return execAffected(ctx, q, p.expand(pgLockFirstRowQuery), waiting.first)
 }

@@ -70,9 +70,6 @@ update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + inter
 -- New
 delete from `shop`.idempotency_outbox where id = 0;
 
--- peek
-select min(id), @@autocommit, @@read_only from `shop`.idempotency_outbox limit 1;
-
 -- begin
 set @idempotency_lock_wait = @@lock_wait_timeout, @idempotency_wait = @@wait_timeout, @idempotency_safe = @@sql_safe_updates,
 	lock_wait_timeout = 5, wait_timeout = 10, sql_safe_updates = 0, timestamp = default;
@@ -85,6 +82,9 @@ start transaction;
 
 -- first
 select min(id) from `shop`.idempotency_outbox;
+
+-- peek
+select min(id), @@autocommit, @@read_only from `shop`.idempotency_outbox limit 1;
 
 -- last
 select max(id) from `shop`.idempotency_outbox;

@@ -108,6 +108,20 @@ select current_database(), coalesce(max(atttypid::regtype::text) filter (where a
 	where nspname = (parse_ident($1))[1]::name and relname = (parse_ident($1))[2]::name;
 
 -- New
+select quote_literal(format('%s.%I', relnamespace::regnamespace, relname)),
+	quote_literal(sequence), current_setting('server_version_num')::int / 10000
+	from pg_index
+	join pg_class on pg_class.oid = indexrelid and relkind = 'i'
+	join pg_attribute on attrelid = indrelid and attnum = indkey[0]
+	cross join pg_get_serial_sequence($1, 'offset') sequence
+	where indrelid = to_regclass($1) and indisprimary and attname = 'transaction_id' and atttypid = 'xid8'::regtype
+	and has_sequence_privilege(sequence, 'usage, select') and to_regclass('pg_dist_partition') is null;
+
+-- New
+select coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) where hashtextextended(extract(epoch from pg_postmaster_start_time())::text
+	|| ' ' || extract(epoch from pg_stat_get_bgwriter_stat_reset_time())::text || ' ' || pg_relation_filepath(to_regclass('shop.idempotency_outbox_pkey')), 0) is not null;
+
+-- New
 select coalesce((select "offset" from shop.idempotency_outbox order by "offset" desc limit 1), 0);
 
 -- New
@@ -121,14 +135,10 @@ insert into shop.idempotency_outbox (uuid, payload, metadata, transaction_id)
 	returning (extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
 
 -- New
-explain select from shop.idempotency_outbox order by "offset" limit 1 for update;
+explain select from shop.idempotency_outbox where "offset" >= $1 order by "offset" limit 1 for update;
 
 -- New
 explain delete from shop.idempotency_outbox;
-
--- peek
-select generate_series(1, case when pg_is_in_recovery() then 2
-	when (select "offset" from shop.idempotency_outbox order by "offset" limit 1) is not null then 1 else 0 end);
 
 -- begin
 begin read write, isolation level read committed;
@@ -140,7 +150,35 @@ begin read write, isolation level read committed;
 	0) else '' end;
 
 -- first
-select (select "offset" from shop.idempotency_outbox order by "offset" limit 1);
+with server as materialized (
+	select hashtextextended(extract(epoch from pg_postmaster_start_time())::text
+	|| ' ' || extract(epoch from pg_stat_get_bgwriter_stat_reset_time())::text || ' ' || pg_relation_filepath(to_regclass('shop.idempotency_outbox_pkey')), 0) as epoch, coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) as sequence_value
+	), start as (
+	select case when epoch = $1::bigint and sequence_value >= $2::bigint then least($3::bigint,
+	(select min("offset" + 0) from shop.idempotency_outbox where transaction_id = any (array(select pg_snapshot_xip($4::text::pg_snapshot)))),
+	(select min("offset" + 0) from shop.idempotency_outbox where transaction_id >= pg_snapshot_xmax($4::text::pg_snapshot)
+	and transaction_id < pg_snapshot_xmax(pg_current_snapshot())))
+	else '-9223372036854775808' end from server
+	), first as materialized (
+	select "offset" from shop.idempotency_outbox where "offset" >= (table start) order by "offset" limit 1
+	)
+	select (table first),
+	(select "offset" from shop.idempotency_outbox where "offset" >= (table first) order by "offset" desc limit 1),
+	coalesce(epoch, 0), sequence_value, pg_current_snapshot()::text
+	from server;
+
+-- peek
+select generate_series(1, case when pg_is_in_recovery() then 2 else case
+	when hashtextextended(extract(epoch from pg_postmaster_start_time())::text
+	|| ' ' || extract(epoch from pg_stat_get_bgwriter_stat_reset_time())::text || ' ' || pg_relation_filepath(to_regclass('shop.idempotency_outbox_pkey')), 0) is distinct from '777' or coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) < 2 then 3
+	when coalesce(
+	(select "offset" from shop.idempotency_outbox where "offset" >= '1' order by "offset" limit 1),
+	(select "offset" from shop.idempotency_outbox where transaction_id = any (array(select pg_snapshot_xip('10:10:'::pg_snapshot))) order by transaction_id limit 1),
+	(select "offset" from shop.idempotency_outbox where transaction_id >= pg_snapshot_xmax('10:10:'::pg_snapshot)
+	and transaction_id < pg_snapshot_xmax(pg_current_snapshot()) order by transaction_id limit 1)
+	) is not null then 1
+	when coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) - 32 >= '1' then 3
+	else 0 end end);
 
 -- list
 select "offset", coalesce(octet_length(payload), 0) from shop.idempotency_outbox
@@ -150,7 +188,7 @@ select "offset", coalesce(octet_length(payload), 0) from shop.idempotency_outbox
 select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0), payload from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) order by "offset";
 
 -- take
-select from shop.idempotency_outbox order by "offset" limit 1 for update;
+select from shop.idempotency_outbox where "offset" >= $1 order by "offset" limit 1 for update;
 
 -- delete
 delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);

@@ -50,7 +50,7 @@ rollback;
 -- insert
 insert into main.idempotency_outbox (envelope) values (?), (?);
 
--- peek
+-- first
 select min(id) from main.idempotency_outbox;
 
 -- last

@@ -55,14 +55,14 @@ alter table `shop`.idempotency_outbox modify size integer default (length(envelo
 -- New
 insert into `shop`.idempotency_outbox (created_at, envelope) values (utc_timestamp(6), from_base64('...'));
 
--- peek
-select min(id), @@autocommit from `shop`.idempotency_outbox;
-
 -- begin
 set autocommit = 1, transaction_mode = 'multi';
 
 -- first
 select min(id) from `shop`.idempotency_outbox;
+
+-- peek
+select min(id), @@autocommit from `shop`.idempotency_outbox;
 
 -- last
 select max(id) from `shop`.idempotency_outbox;

@@ -1,0 +1,86 @@
+package outbox_test
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/outbox"
+)
+
+// numberedPayloads returns n different payloads, which inBothOrders uses as ordering keys.
+func numberedPayloads(n int) []string {
+	payloads := make([]string, n)
+	for i := range payloads {
+		payloads[i] = strconv.Itoa(i)
+	}
+	return payloads
+}
+
+// Statements and sends take simulated time here, so new messages arrive during every batch.
+func TestHeavyTrafficLeavesInLargeBatches(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		const messages = 1000
+		const messagesPerCommit = 4
+
+		var deletes atomic.Int64
+		trace := &tracer{before: func(_ context.Context, statement string) {
+			if strings.HasPrefix(statement, "delete") {
+				deletes.Add(1)
+			}
+			<-time.After(time.Millisecond)
+		}}
+		broker := newBroker()
+		broker.refuse = func(msg *message.Message) error {
+			number, err := strconv.Atoi(string(msg.Payload))
+			<-time.After(time.Duration(number%100) * time.Microsecond)
+			return err
+		}
+		s := setup(t)
+		s.traced(t, trace, order).forward(t, broker)
+
+		payloads := numberedPayloads(messages)
+		mostWaiting := 0
+		for sent := 0; sent < messages; sent += messagesPerCommit {
+			s.publish(t, payloads[sent:sent+messagesPerCommit]...)
+			pass(messagesPerCommit * time.Millisecond)
+			if sent > messages/2 {
+				mostWaiting = max(mostWaiting, sent-len(broker.messages))
+			}
+		}
+		broker.receive(t, messages)
+
+		require.LessOrEqual(t, deletes.Load(), int64(messages/50))
+		require.Less(t, mostWaiting, 100, "the forwarder pauses for too long")
+	})
+}
+
+func TestBacklogLeavesWithoutPauses(t *testing.T) {
+	t.Parallel()
+	large := strings.Repeat("x", 4<<20)
+	for name, payloads := range map[string][]string{
+		"many messages":  numberedPayloads(205),
+		"large messages": {large, large},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			inBothOrders(t, func(t *testing.T, order outbox.Option) {
+				s := setup(t)
+				broker := newBroker()
+				s.publish(t, payloads...)
+
+				s.traced(t, &tracer{}, order).forward(t, broker)
+
+				pass(0)
+				require.Len(t, broker.messages, len(payloads))
+			})
+		})
+	}
+}

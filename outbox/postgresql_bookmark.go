@@ -1,0 +1,188 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// bookmark lets a poll on PostgreSQL skip the messages that have already been forwarded. The server
+// keeps deleted rows for as long as an older snapshot is open, as it is during a backup, so a poll
+// that started at the beginning of the table would read them all again.
+//
+// An offset alone isn't enough, because transactions don't commit in offset order. A bookmark
+// therefore also records a snapshot, in which no message had an offset below floor. If such a
+// message appears later, its transaction must have been unfinished in that snapshot, so the primary
+// key finds it by its transaction_id. This relies on nothing that other instances do, except that
+// they store their transaction's ID in that column, as every version does.
+//
+// A failover, a crash or a restore can reuse transaction IDs and bring deleted messages back, and
+// PgBouncer can hide all three from its clients. The statement that uses a bookmark therefore also
+// checks its epoch and sequenceValue, and reads the whole table if either shows such a change.
+type bookmark struct {
+	floor    int64
+	snapshot string
+
+	// epoch identifies the table and the run of the server. See [epochExpression].
+	epoch int64
+
+	// sequenceValue is the last offset that the table's sequence had issued.
+	sequenceValue int64
+
+	// fullScanAt is when to ignore the bookmark once. That's the only way to find rows that someone
+	// has copied into the table with their old offsets and transaction IDs.
+	fullScanAt time.Time
+}
+
+// The interval between full scans is fullScanSpacing times the duration of the last one, within
+// these limits. The minimum makes a scan due each time an idle forwarder polls in a transaction.
+const (
+	fullScanSpacing     = 50
+	minFullScanInterval = txPollInterval - time.Second
+	maxFullScanInterval = 5 * time.Minute
+)
+
+// maxBookmarkLag is how many offsets a bookmark can fall behind the sequence before it's worth a
+// transaction to move it. It limits how many deleted messages each peek reads.
+const maxBookmarkLag = 32
+
+// errStaleBookmark makes a peek fall back on a transaction, since a peek can't move the bookmark.
+var errStaleBookmark = errors.New("the bookmark is out of date")
+
+// tableStart returns a bookmark that skips nothing. In its snapshot, all transactions are finished.
+func tableStart() bookmark {
+	return bookmark{floor: math.MinInt64, snapshot: "9223372036854775807:9223372036854775807:"}
+}
+
+// offsetRange holds the lowest and highest offsets in the table. Both are NULL if it's empty.
+//
+// A later statement that starts reading at first must also stop at last. Otherwise, it could see a
+// new message but miss an earlier one that has been committed below first in the meantime.
+type offsetRange struct {
+	first sql.NullInt64
+	last  sql.NullInt64
+}
+
+func (r offsetRange) isEmpty() bool {
+	return !r.first.Valid
+}
+
+// bookmarker keeps the [bookmark] for one table. It's safe for concurrent use, since any bookmark
+// stays correct when a newer one exists.
+type bookmarker struct {
+	// names holds the SQL for {table}, {epoch} and {sequenceValue}.
+	names tables.Placeholders
+
+	// rangeQuery is pgRangeQuery with its placeholders replaced.
+	rangeQuery string
+
+	// current is nil until the first poll, and after a failed transaction.
+	current atomic.Pointer[bookmark]
+}
+
+// Together, these conditions match the messages whose transactions were unfinished in {snapshot}.
+// The upper limit leaves out a backlog that was restored from a server with higher transaction IDs.
+const (
+	pgWasRunning = `transaction_id = any (array(select pg_snapshot_xip({snapshot})))`
+	pgIsNewer    = `transaction_id >= pg_snapshot_xmax({snapshot})
+		and transaction_id < pg_snapshot_xmax(pg_current_snapshot())`
+)
+
+// pgRangeQuery selects the [offsetRange] and the fields of a new [bookmark]. Its arguments are the
+// epoch, sequenceValue, floor and snapshot of the previous one. Adding zero keeps the planner from
+// finding a minimum through the index of offsets, which would read the deleted rows.
+const pgRangeQuery = `with server as materialized (
+		select {epoch} as epoch, {sequenceValue} as sequence_value
+	), start as (
+		select case when epoch = $1::bigint and sequence_value >= $2::bigint then least($3::bigint,
+			(select min("offset" + 0) from {table} where ` + pgWasRunning + `),
+			(select min("offset" + 0) from {table} where ` + pgIsNewer + `))
+		else '-9223372036854775808' end from server
+	), first as materialized (
+		select "offset" from {table} where "offset" >= (table start) order by "offset" limit 1
+	)
+	select (table first),
+		(select "offset" from {table} where "offset" >= (table first) order by "offset" desc limit 1),
+		coalesce(epoch, 0), sequence_value, pg_current_snapshot()::text
+	from server`
+
+func newBookmarker(table, epoch, sequenceValue string) *bookmarker {
+	names := tables.Placeholders{"table": table, "epoch": epoch, "sequenceValue": sequenceValue}
+	query := tables.Placeholders{"snapshot": "$4::text::pg_snapshot"}.Expand(pgRangeQuery)
+	return &bookmarker{names: names, rangeQuery: names.Expand(query)}
+}
+
+// advance returns the range of the waiting messages and moves the bookmark up to them. It must run
+// in one of the outbox's own transactions, whose settings make the planner use the indexes.
+func (b *bookmarker) advance(ctx context.Context, q querier) (offsetRange, error) {
+	startedAt := time.Now()
+	previous := tableStart()
+	if current := b.current.Load(); current != nil && startedAt.Before(current.fullScanAt) {
+		previous = *current
+	}
+
+	var waiting offsetRange
+	next := bookmark{fullScanAt: previous.fullScanAt}
+	row := q.QueryRowContext(ctx, b.rangeQuery,
+		previous.epoch, previous.sequenceValue, previous.floor, previous.snapshot)
+	if err := row.Scan(&waiting.first, &waiting.last, &next.epoch, &next.sequenceValue, &next.snapshot); err != nil {
+		return offsetRange{}, err
+	}
+
+	next.floor = next.sequenceValue + 1
+	if !waiting.isEmpty() {
+		next.floor = min(next.floor, waiting.first.Int64)
+	}
+
+	if next.fullScanAt.IsZero() {
+		interval := max(fullScanSpacing*time.Since(startedAt), minFullScanInterval)
+		next.fullScanAt = startedAt.Add(min(interval, maxFullScanInterval))
+	}
+
+	b.current.Store(&next)
+	return waiting, nil
+}
+
+// forget makes the next poll read the whole table.
+func (b *bookmarker) forget() {
+	b.current.Store(nil)
+}
+
+// pgBookmarkPeek computes a peek's result from a bookmark. A peek runs without the outbox's planner
+// settings, so each subquery is ordered by the index that it should use.
+const pgBookmarkPeek = `case
+	when {epoch} is distinct from '{bookmarkEpoch}' or {sequenceValue} < {bookmarkSequenceValue} then {stale}
+	when coalesce(
+		(select "offset" from {table} where "offset" >= '{floor}' order by "offset" limit 1),
+		(select "offset" from {table} where ` + pgWasRunning + ` order by transaction_id limit 1),
+		(select "offset" from {table} where ` + pgIsNewer + ` order by transaction_id limit 1)
+	) is not null then {hasMessages}
+	when {sequenceValue} - {maxLag} >= '{floor}' then {stale}
+	else 0 end`
+
+// peekExpression returns SQL for the result of [postgreSQL.peek]. That statement can't take
+// arguments, so the bookmark becomes part of the text, which is safe because it's made of numbers.
+func (b *bookmarker) peekExpression() (string, error) {
+	current := b.current.Load()
+	if current == nil {
+		return "", errStaleBookmark
+	}
+
+	values := tables.Placeholders{
+		"bookmarkEpoch":         strconv.FormatInt(current.epoch, 10),
+		"bookmarkSequenceValue": strconv.FormatInt(current.sequenceValue, 10),
+		"floor":                 strconv.FormatInt(current.floor, 10),
+		"snapshot":              fmt.Sprintf("'%s'::pg_snapshot", current.snapshot),
+		"maxLag":                strconv.Itoa(maxBookmarkLag),
+		"hasMessages":           strconv.Itoa(pgPeekHasMessages),
+		"stale":                 strconv.Itoa(pgPeekStaleBookmark),
+	}
+	return b.names.Expand(values.Expand(pgBookmarkPeek)), nil
+}
