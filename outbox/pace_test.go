@@ -84,3 +84,20 @@ func TestBacklogLeavesWithoutPauses(t *testing.T) {
 		})
 	}
 }
+
+// A backlog's last batch is small, which mustn't be mistaken for light traffic.
+func TestNextPollComesEarlyAfterABacklog(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s := setup(t)
+		trace := &tracer{}
+		s.publish(t, numberedPayloads(105)...)
+		s.traced(t, trace, order).forward(t, newBroker())
+		pass(0)
+		before := trace.statements.Load()
+
+		pass(outbox.PollInterval / 2)
+
+		require.Greater(t, trace.statements.Load(), before)
+	})
+}

@@ -22,7 +22,7 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 	require.NoError(t, Migrate(ctx, db, WithSchema(schema)))
 	box, err := New(ctx, db, WithSchema(schema))
 	require.NoError(t, err)
-	p := postgreSQL{table: schema + ".idempotency_outbox"}
+	p := box.dialect.(postgreSQL)
 	exec := func(statement string, args ...any) {
 		_, err := db.ExecContext(ctx, p.expand(statement), args...)
 		require.NoError(t, err)
