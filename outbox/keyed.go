@@ -189,10 +189,16 @@ func (f *keyedForwarder) waitForNextPoll(ctx context.Context, delay time.Duratio
 		wakeups = f.waker.wakeups
 	}
 
+	// A run that has already been collected may have left its signal behind.
+	var runEnded <-chan struct{}
+	if len(f.runs) > 0 {
+		runEnded = f.runEnded
+	}
+
 	due := time.After(delay)
 	for {
 		select {
-		case <-f.runEnded:
+		case <-runEnded:
 			f.collectRuns()
 			if f.runsNeedPoll() {
 				return

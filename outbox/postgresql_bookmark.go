@@ -101,7 +101,7 @@ const (
 const pgRangeQuery = `with server as materialized (
 		select {epoch} as epoch, {sequenceValue} as sequence_value
 	), start as (
-		select case when epoch = $1::bigint and sequence_value >= $2::bigint then least($3::bigint,
+		select case when epoch = $1::bigint and sequence_value >= $2::bigint then least(cast($3 as bigint),
 			(select min("offset" + 0) from {table} where ` + pgWasRunning + `),
 			(select min("offset" + 0) from {table} where ` + pgIsNewer + `))
 		else '-9223372036854775808' end from server

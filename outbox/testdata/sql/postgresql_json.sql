@@ -163,7 +163,7 @@ with server as materialized (
 	select hashtextextended(extract(epoch from pg_postmaster_start_time())::text
 	|| ' ' || extract(epoch from pg_stat_get_bgwriter_stat_reset_time())::text || ' ' || pg_relation_filepath(to_regclass('shop.idempotency_outbox_pkey')), 0) as epoch, coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) as sequence_value
 	), start as (
-	select case when epoch = $1::bigint and sequence_value >= $2::bigint then least($3::bigint,
+	select case when epoch = $1::bigint and sequence_value >= $2::bigint then least(cast($3 as bigint),
 	(select min("offset" + 0) from shop.idempotency_outbox where transaction_id = any (array(select pg_snapshot_xip($4::text::pg_snapshot)))),
 	(select min("offset" + 0) from shop.idempotency_outbox where transaction_id >= pg_snapshot_xmax($4::text::pg_snapshot)
 	and transaction_id < pg_snapshot_xmax(pg_current_snapshot())))
