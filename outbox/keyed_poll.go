@@ -48,6 +48,13 @@ func (f *keyedForwarder) poll(ctx context.Context) (pollResult, error) {
 	f.index.promoteDueRetries()
 	plan.runs = f.planRuns()
 
+	// The lease holder knows from its index that messages are waiting. Only a drain needs to know
+	// which one is first.
+	isBusy := f.hasLease() && f.tableState == tableHasMessages && len(plan.runs) > 0
+	if isBusy && !f.isDraining() {
+		plan.needsFirstOffset = false
+	}
+
 	var result pollResult
 	err := f.deletePublishedThen(ctx, func(conn *sql.Conn) error {
 		var err error

@@ -8,7 +8,7 @@ import "time"
 const (
 	// busyPollInterval replaces pollInterval in heavy traffic, where a shorter pause is enough to
 	// gather a worthwhile batch.
-	busyPollInterval = 70 * time.Millisecond
+	busyPollInterval = 60 * time.Millisecond
 
 	// busyMessages is how many messages a pass has to find for traffic to count as heavy.
 	busyMessages = 20

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
@@ -14,17 +15,9 @@ import (
 func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 	t.Parallel()
 	ctx, schema := t.Context(), pgtest.Schema(t)
-	db := stdlib.OpenDBFromPool(pgtest.Pool(t, 1))
-	defer func() { require.NoError(t, db.Close()) }()
-	// With this table, the stores of other tests do not list the outbox.
-	_, err := db.ExecContext(ctx, "create table "+schema+".idempotency_claim ()")
-	require.NoError(t, err)
-	require.NoError(t, Migrate(ctx, db, WithSchema(schema)))
-	box, err := New(ctx, db, WithSchema(schema))
-	require.NoError(t, err)
-	p := box.dialect.(postgreSQL)
+	box, p := openInSchema(t, schema)
 	exec := func(statement string, args ...any) {
-		_, err := db.ExecContext(ctx, p.expand(statement), args...)
+		_, err := box.db.ExecContext(ctx, p.expand(statement), args...)
 		require.NoError(t, err)
 	}
 	batch := func() (read int) {
@@ -84,4 +77,78 @@ func TestPeekReadsFewRowsOfALargeTable(t *testing.T) {
 	require.NoError(t, conn.QueryRowContext(ctx, "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where schemaname = $1", schema).Scan(&read))
 	require.NoError(t, execute(ctx, conn, "rollback"))
 	require.Less(t, read, 1000)
+}
+
+// PostgreSQL 18 prefers the primary key if ANALYZE has found nothing but deleted rows.
+func TestBatchReadsFewPagesAfterAnalyzingDeletedRows(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	box, p := openInSchema(t, pgtest.Schema(t))
+	require.NoError(t, execute(ctx, box.db,
+		p.expand("alter table {table} set (autovacuum_enabled = false)"),
+		p.expand("insert into {table} (uuid, transaction_id) select '', i::text::xid8 from generate_series(1, 50000) i"),
+		p.expand("delete from {table}"),
+		p.expand("analyze {table}"),
+		p.expand(insertOneMessage)))
+
+	var before, after int
+	require.NoError(t, box.transact(ctx, func(conn *sql.Conn) error {
+		countPages := p.expand("select pg_stat_get_xact_blocks_fetched('{table}_pkey'::regclass)")
+		require.NoError(t, conn.QueryRowContext(ctx, countPages).Scan(&before))
+
+		batch, err := p.takeBatch(ctx, conn)
+		require.NoError(t, err)
+		require.NoError(t, p.delete(ctx, conn, []rowID{batch[0].rowID}))
+
+		return conn.QueryRowContext(ctx, countPages).Scan(&after)
+	}))
+
+	require.Less(t, after-before, 50)
+}
+
+// An update moves a row, so the plan that finds rows by their location isn't enough on its own.
+func TestDeleteFindsARowThatIsBeingUpdated(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	box, p := openInSchema(t, pgtest.Schema(t))
+	require.NoError(t, execute(ctx, box.db, p.expand(insertOneMessage)))
+	batch, err := queryInTx(ctx, box, p.takeBatch)
+	require.NoError(t, err)
+
+	update, err := pgtest.Pool(t, 1).Begin(ctx)
+	require.NoError(t, err)
+	defer func() { _ = update.Rollback(ctx) }()
+	_, err = update.Exec(ctx, p.expand("update {table} set metadata = '{}'"))
+	require.NoError(t, err)
+
+	deleted := make(chan error, 1)
+	go func() { deleted <- p.delete(ctx, box.db, []rowID{batch[0].rowID}) }()
+	await.True(t, func() (isWaiting bool) {
+		const query = "select count(*) > 0 from pg_locks where not granted and pg_backend_pid() = any (pg_blocking_pids(pid))"
+		require.NoError(t, update.QueryRow(ctx, query).Scan(&isWaiting))
+		return isWaiting
+	})
+	require.NoError(t, update.Commit(ctx))
+
+	require.NoError(t, await.Receive(t, deleted))
+	waiting, _, err := box.Backlog(ctx)
+	require.NoError(t, err)
+	require.Zero(t, waiting)
+}
+
+const insertOneMessage = "insert into {table} (uuid, payload, transaction_id) values ('', '', pg_current_xact_id())"
+
+// openInSchema creates an outbox whose pool has a single connection.
+func openInSchema(t *testing.T, schema string) (*Outbox, postgreSQL) {
+	t.Helper()
+	db := stdlib.OpenDBFromPool(pgtest.Pool(t, 1))
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+
+	// With this table, the stores of other tests do not list the outbox.
+	require.NoError(t, execute(t.Context(), db, "create table "+schema+".idempotency_claim ()"))
+	require.NoError(t, Migrate(t.Context(), db, WithSchema(schema)))
+
+	box, err := New(t.Context(), db, WithSchema(schema))
+	require.NoError(t, err)
+	return box, box.dialect.(postgreSQL)
 }

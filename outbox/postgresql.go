@@ -256,26 +256,6 @@ func (p postgreSQL) load(ctx context.Context, q querier, offsets []int64) ([]sto
 	return queryMessages(ctx, q, p.expand(query), joinInts(offsets))
 }
 
-// pgDeleteQuery deletes messages, given comma-separated lists of their offsets ($1) and stamps
-// ($2).
-const pgDeleteQuery = `delete from {table} where ` + pgOffsetInList + ` and {stamp} = any (string_to_array($2::text, ',')::bigint[])`
-
-func (p postgreSQL) delete(ctx context.Context, q querier, published []rowID) error {
-	offsets, stamps := joinRowIDs(published)
-	deleted, err := tables.Affected(q.ExecContext(ctx, p.expand(pgDeleteQuery), offsets, stamps))
-	if err != nil {
-		return err
-	}
-
-	// The lease is normally deleted along with the batch's first row. If a row was already gone, an
-	// operator may have discarded it, which moves the lease to a later row. A ttl of zero releases
-	// it there.
-	if deleted < int64(len(published)) {
-		return p.setMovedLeaseExpiry(ctx, q, published[0].offset, 0)
-	}
-	return nil
-}
-
 func (p postgreSQL) backlog(ctx context.Context, q querier) (backlogStats, error) {
 	const query = `select count(*), coalesce(extract(epoch from timezone('UTC', now()) - min(created_at)), 0)::float8
 		from {table}`

@@ -74,8 +74,8 @@ func (r offsetRange) isEmpty() bool {
 	return !r.first.Valid
 }
 
-// bookmarker keeps the [bookmark] for one table. It's safe for concurrent use, since any bookmark
-// stays correct when a newer one exists.
+// bookmarker keeps the [bookmark] for one table. It's safe for concurrent use, since an older
+// bookmark that replaces a newer one only makes the next poll read more rows.
 type bookmarker struct {
 	// names holds the SQL for {table}, {epoch} and {sequenceValue}.
 	names tables.Placeholders

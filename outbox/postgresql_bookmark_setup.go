@@ -13,9 +13,9 @@ var errNoBookmarks = errors.New("the table doesn't support bookmarks")
 // pgBookmarkSupportQuery returns the names of the primary key and the sequence of table $1 as
 // string literals, and the server's major version.
 //
-// It returns no row if the user has partitioned the table, changed its primary key or hidden its
-// sequence. It also returns none on Citus, where rows can become visible later than the
-// coordinator's snapshot suggests.
+// It returns no row if the user has partitioned the table or changed its primary key, or if the
+// role can't read the whole table and its sequence. It also returns none on Citus, where rows can
+// become visible later than the coordinator's snapshot suggests.
 const pgBookmarkSupportQuery = `select quote_literal(format('%s.%I', relnamespace::regnamespace, relname)),
 		quote_literal(sequence), current_setting('server_version_num')::int / 10000
 	from pg_index
@@ -23,7 +23,8 @@ const pgBookmarkSupportQuery = `select quote_literal(format('%s.%I', relnamespac
 	join pg_attribute on attrelid = indrelid and attnum = indkey[0]
 	cross join pg_get_serial_sequence($1, 'offset') sequence
 	where indrelid = to_regclass($1) and indisprimary and attname = 'transaction_id' and atttypid = 'xid8'::regtype
-		and has_sequence_privilege(sequence, 'usage, select') and to_regclass('pg_dist_partition') is null`
+		and has_sequence_privilege(sequence, 'usage, select') and has_table_privilege(indrelid, 'select')
+		and to_regclass('pg_dist_partition') is null`
 
 // openBookmarker returns a [bookmarker] for the table, or errNoBookmarks.
 func openBookmarker(ctx context.Context, db *sql.DB, table string) (*bookmarker, error) {

@@ -45,7 +45,8 @@ const (
 // updated and the batch is empty.
 const pgTakeBatchQuery = `with next as (
 		select "offset", {stamp} as stamp, payload, {isLeased} as is_leased, sum({payloadSize}) over (order by "offset") as size
-		from (select * from {table} where "offset" between $4 and $5 order by "offset" limit $2) first
+		from (select * from {table} where "offset" between cast($4 as bigint) and cast($5 as bigint)
+			order by "offset" limit $2) first
 	), lease as (
 		update {table} set metadata = {newLease}
 		where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not {isLeased}
@@ -105,7 +106,8 @@ func (p postgreSQL) setMovedLeaseExpiry(ctx context.Context, q querier, firstOff
 func (p postgreSQL) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (bool, error) {
 	// The query updates nothing if any of the first $2 messages is leased to someone other than $3.
 	const query = `with next as (
-		select "offset", metadata from {table} where "offset" between $4 and $5 order by "offset" limit $2
+		select "offset", metadata from {table} where "offset" between cast($4 as bigint) and cast($5 as bigint)
+			order by "offset" limit $2
 	)
 	update {table} set metadata = ({newLease}::jsonb || jsonb_build_object('owner', $3::text))::json
 	where "offset" = (select min("offset") from next having not bool_or({isLeased} and metadata ->> 'owner' is distinct from $3))`
@@ -128,7 +130,8 @@ func (p postgreSQL) acquireOrRenewLease(ctx context.Context, q querier, owner in
 
 func (p postgreSQL) releaseLease(ctx context.Context, q querier, owner int64) error {
 	const query = `update {table} set metadata = '{}'
-	where "offset" = any (array(select "offset" from {table} where "offset" between $3 and $4 order by "offset" limit $1))
+	where "offset" = any (array(select "offset" from {table} where "offset" between cast($3 as bigint) and cast($4 as bigint)
+			order by "offset" limit $1))
 		and metadata ->> 'owner' = $2`
 
 	waiting, err := p.searchRange(ctx, q)

@@ -16,7 +16,7 @@ type postgreSQLUnleased struct {
 
 // pgLockFirstRowQuery runs instead of taking the lease. Locking a row writes to the WAL, which
 // makes COMMIT wait for the standbys.
-const pgLockFirstRowQuery = `select from {table} where "offset" >= $1 order by "offset" limit 1 for update`
+const pgLockFirstRowQuery = `select from {table} where "offset" >= cast($1 as bigint) order by "offset" limit 1 for update`
 
 func (p postgreSQLUnleased) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
 	if _, err := tx.ExecContext(ctx, "explain "+p.expand(pgLockFirstRowQuery), 0); err != nil {
@@ -28,8 +28,7 @@ func (p postgreSQLUnleased) checkPrivileges(ctx context.Context, tx *sql.Tx) err
 // delete is like [postgreSQL.delete], but never releases a moved lease, since the role isn't
 // allowed to run that UPDATE.
 func (p postgreSQLUnleased) delete(ctx context.Context, q querier, published []rowID) error {
-	offsets, stamps := joinRowIDs(published)
-	_, err := q.ExecContext(ctx, p.expand(pgDeleteQuery), offsets, stamps)
+	_, err := p.deleteRows(ctx, q, published)
 	return err
 }
 

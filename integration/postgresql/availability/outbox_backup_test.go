@@ -237,7 +237,8 @@ func TestOutboxForwardsIfItCannotSkipMessages(t *testing.T) {
 		restricted.User = "shop"
 		require.Len(t, forward(restricted), 1)
 
-		server.Exec(t, `alter table idempotency_outbox drop constraint idempotency_outbox_pkey, add primary key ("offset")`)
+		server.Exec(t, `alter table idempotency_outbox drop constraint idempotency_outbox_pkey,
+			alter "offset" type integer, add primary key ("offset")`)
 		require.Empty(t, forward(server.Config(t)))
 	})
 }

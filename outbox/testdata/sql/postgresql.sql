@@ -115,7 +115,8 @@ select quote_literal(format('%s.%I', relnamespace::regnamespace, relname)),
 	join pg_attribute on attrelid = indrelid and attnum = indkey[0]
 	cross join pg_get_serial_sequence($1, 'offset') sequence
 	where indrelid = to_regclass($1) and indisprimary and attname = 'transaction_id' and atttypid = 'xid8'::regtype
-	and has_sequence_privilege(sequence, 'usage, select') and to_regclass('pg_dist_partition') is null;
+	and has_sequence_privilege(sequence, 'usage, select') and has_table_privilege(indrelid, 'select')
+	and to_regclass('pg_dist_partition') is null;
 
 -- New
 select coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) where hashtextextended(extract(epoch from pg_postmaster_start_time())::text
@@ -137,7 +138,8 @@ insert into shop.idempotency_outbox (uuid, payload, metadata, transaction_id)
 -- New
 explain with next as (
 	select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) as stamp, payload, coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp()) as is_leased, sum(octet_length(payload)) over (order by "offset") as size
-	from (select * from shop.idempotency_outbox where "offset" between $4 and $5 order by "offset" limit $2) first
+	from (select * from shop.idempotency_outbox where "offset" between cast($4 as bigint) and cast($5 as bigint)
+	order by "offset" limit $2) first
 	), lease as (
 	update shop.idempotency_outbox set metadata = json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)
 	where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp())
@@ -199,7 +201,8 @@ select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uui
 -- take
 with next as (
 	select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) as stamp, payload, coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp()) as is_leased, sum(octet_length(payload)) over (order by "offset") as size
-	from (select * from shop.idempotency_outbox where "offset" between $4 and $5 order by "offset" limit $2) first
+	from (select * from shop.idempotency_outbox where "offset" between cast($4 as bigint) and cast($5 as bigint)
+	order by "offset" limit $2) first
 	), lease as (
 	update shop.idempotency_outbox set metadata = json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)
 	where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp())
@@ -216,23 +219,25 @@ select pg_advisory_xact_lock(hashtextextended($1, 0));
 
 -- hold
 with next as (
-	select "offset", metadata from shop.idempotency_outbox where "offset" between $4 and $5 order by "offset" limit $2
+	select "offset", metadata from shop.idempotency_outbox where "offset" between cast($4 as bigint) and cast($5 as bigint)
+	order by "offset" limit $2
 	)
 	update shop.idempotency_outbox set metadata = (json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)::jsonb || jsonb_build_object('owner', $3::text))::json
 	where "offset" = (select min("offset") from next having not bool_or(coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp()) and metadata ->> 'owner' is distinct from $3));
 
 -- release
 update shop.idempotency_outbox set metadata = '{}'
-	where "offset" = any (array(select "offset" from shop.idempotency_outbox where "offset" between $3 and $4 order by "offset" limit $1))
+	where "offset" = any (array(select "offset" from shop.idempotency_outbox where "offset" between cast($3 as bigint) and cast($4 as bigint)
+	order by "offset" limit $1))
 	and metadata ->> 'owner' = $2;
 
 -- delete
-delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);
+delete from shop.idempotency_outbox
+	where ctid = any (array(select ctid from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) order by "offset"))
+	and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);
 
 -- delete
-update shop.idempotency_outbox set metadata = (metadata::jsonb || json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)::jsonb)::json
-	where "offset" = any (array(select "offset" from shop.idempotency_outbox where "offset" >= $4 order by "offset" limit $2))
-	and metadata ->> 'batch' = $3;
+delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);
 
 -- backlog
 select count(*), coalesce(extract(epoch from timezone('UTC', now()) - min(created_at)), 0)::float8

@@ -115,7 +115,8 @@ select quote_literal(format('%s.%I', relnamespace::regnamespace, relname)),
 	join pg_attribute on attrelid = indrelid and attnum = indkey[0]
 	cross join pg_get_serial_sequence($1, 'offset') sequence
 	where indrelid = to_regclass($1) and indisprimary and attname = 'transaction_id' and atttypid = 'xid8'::regtype
-	and has_sequence_privilege(sequence, 'usage, select') and to_regclass('pg_dist_partition') is null;
+	and has_sequence_privilege(sequence, 'usage, select') and has_table_privilege(indrelid, 'select')
+	and to_regclass('pg_dist_partition') is null;
 
 -- New
 select coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) where hashtextextended(extract(epoch from pg_postmaster_start_time())::text
@@ -135,7 +136,7 @@ insert into shop.idempotency_outbox (uuid, payload, metadata, transaction_id)
 	returning (extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
 
 -- New
-explain select from shop.idempotency_outbox where "offset" >= $1 order by "offset" limit 1 for update;
+explain select from shop.idempotency_outbox where "offset" >= cast($1 as bigint) order by "offset" limit 1 for update;
 
 -- New
 explain delete from shop.idempotency_outbox;
@@ -188,7 +189,12 @@ select "offset", coalesce(octet_length(payload), 0) from shop.idempotency_outbox
 select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0), payload from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) order by "offset";
 
 -- take
-select from shop.idempotency_outbox where "offset" >= $1 order by "offset" limit 1 for update;
+select from shop.idempotency_outbox where "offset" >= cast($1 as bigint) order by "offset" limit 1 for update;
+
+-- delete
+delete from shop.idempotency_outbox
+	where ctid = any (array(select ctid from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) order by "offset"))
+	and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);
 
 -- delete
 delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);
