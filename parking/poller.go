@@ -33,6 +33,9 @@ type poller struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
+	// lastSkipped holds the names that the previous round of heartbeats skipped.
+	lastSkipped []string
+
 	// mu guards schedulers, which is keyed by name. A name has several schedulers if the process
 	// runs several instances of its handler.
 	mu         sync.Mutex
@@ -128,7 +131,7 @@ func (p *poller) maintain(ctx context.Context, backlogs []parked.Backlog, round 
 	skipped := p.writeHeartbeats(ctx, names)
 	p.logUnservedEvents(backlogs, names)
 
-	for _, name := range skipped {
+	for _, name := range p.findOverdue(ctx, skipped) {
 		p.requestMaintenance(name)
 	}
 
@@ -138,8 +141,7 @@ func (p *poller) maintain(ctx context.Context, backlogs []parked.Backlog, round 
 	}
 }
 
-// writeHeartbeats marks names as running. It returns the names that the table skipped, whose
-// schedulers have to write their own heartbeat.
+// writeHeartbeats marks names as running. It returns the names that the table skipped.
 func (p *poller) writeHeartbeats(ctx context.Context, names []string) []string {
 	queryCtx, cancel := context.WithTimeout(ctx, statementTimeout)
 	defer cancel()
@@ -150,6 +152,35 @@ func (p *poller) writeHeartbeats(ctx context.Context, names []string) []string {
 		return nil
 	}
 	return skipped
+}
+
+// findOverdue returns the skipped names whose schedulers have to write their own heartbeat, which
+// takes a connection each. That's rarely necessary, because a name is usually locked by another
+// instance that is writing the same heartbeats, as all of them do after a database stall.
+func (p *poller) findOverdue(ctx context.Context, skipped []string) []string {
+	skippedTwice := slices.DeleteFunc(slices.Clone(skipped), func(name string) bool {
+		return !slices.Contains(p.lastSkipped, name)
+	})
+	p.lastSkipped = skipped
+	if len(skippedTwice) == 0 {
+		return nil
+	}
+
+	queryCtx, cancel := context.WithTimeout(ctx, statementTimeout)
+	defer cancel()
+
+	stored, err := p.table.Names(queryCtx)
+	if err != nil {
+		p.log.tableError(ctx, err)
+		return nil
+	}
+
+	// Idle is 0 for a name that has never had a heartbeat.
+	isRecent := make(map[string]bool)
+	for _, name := range stored {
+		isRecent[name.Name] = name.Idle > 0 && name.Idle < parked.HeartbeatTimeout/2
+	}
+	return slices.DeleteFunc(skippedTwice, func(name string) bool { return isRecent[name] })
 }
 
 // logUnservedEvents logs parked events that no instance is retrying. It runs with the heartbeats

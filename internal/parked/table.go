@@ -69,11 +69,11 @@ type Table interface {
 	Maintain(ctx context.Context, name string) error
 
 	// Heartbeat only writes heartbeats, using the same statements for any number of names. It
-	// doesn't wait for locks, and returns the names that it skipped, which need a call to Maintain.
+	// doesn't wait for locks, and returns the names that it skipped. Maintain does wait for those.
 	// Running subscribers call it every [HeartbeatInterval].
 	Heartbeat(ctx context.Context, names []string) (skipped []string, err error)
 
-	// Poll returns every name's backlog, using a single query.
+	// Poll returns every name's backlog, using the same queries for any number of names.
 	Poll(ctx context.Context) ([]Backlog, error)
 }
 
