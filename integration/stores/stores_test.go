@@ -10,6 +10,7 @@ import (
 	_ "github.com/jackc/pgx/v5/stdlib"
 	_ "modernc.org/sqlite"
 
+	"github.com/watermill-idempotency/idempotency/integration/internal/backgroundtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/migrationtest"
@@ -56,6 +57,11 @@ func TestOutbox(t *testing.T) {
 func TestUnprotectedWrites(t *testing.T) {
 	t.Parallel()
 	unprotectedtest.Run(t, dbtest.Drivers{dbtest.PGXPool, dbtest.PGX, dbtest.Modernc}.WithWAL())
+}
+
+func TestBackgroundJobs(t *testing.T) {
+	t.Parallel()
+	backgroundtest.Run(t, drivers)
 }
 
 func TestRepairs(t *testing.T) {

@@ -90,6 +90,7 @@ func (t *Tables) withTarget(target string) *Tables {
 		Dialect: t.Dialect,
 		Schema:  t.Schema,
 		Access:  t.Access,
+		Purges:  t.Purges,
 		Logger:  t.Logger,
 		target:  target,
 	}

@@ -16,6 +16,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
 )
@@ -41,7 +43,7 @@ func (m *Meter) Grow(t *testing.T) {
 
 	for _, statements := range []any{
 		m.parts.Claims.Statements, m.parts.Calls.Statements, m.parts.Failures.Statements, m.parts.Queries.Statements,
-		m.parts.Search.Statements,
+		m.parts.Search.Statements, m.parts.Polls.Statements,
 	} {
 		require.Empty(t, Unsent(statements, m.Sent), "add an operation that executes these statements")
 	}
@@ -126,6 +128,10 @@ func (m *Meter) operations(ctx context.Context) []Operation {
 			return nil
 		}},
 		{"SelfWait", few, func() error { return m.parts.Claims.SelfWait(ctx, "0", nil) }},
+		{"poll for pauses", few, func() error {
+			ctx := background.WithPoll(ctx, background.NewFreshPoll(time.Second))
+			return dbtest.ErrorOf(m.Lookup(ctx, idempotency.Key(pause.Key("shipping"))))
+		}},
 		{"Find", 2000, func() error { return dbtest.ErrorOf(m.Find(ctx, key.EventID)) }},
 		{"search of all claims, which reads each twice", 5 * manyClaims / 2, func() error { return dbtest.ErrorOf(m.parts.Search.Claims(ctx, "104", 10)) }},
 		{"search of all calls", manyClaims / 2, func() error { return dbtest.ErrorOf(m.parts.Search.Calls(ctx, "104", 10)) }},

@@ -52,15 +52,22 @@ func (d Driver) Is(words string) bool { return containsAny(d.Name, words) }
 // Empty returns a pool of that size on an empty schema, which statements need not name. On SQLite, the schema is "".
 func (d Driver) Empty(t *testing.T, size int) (db *sql.DB, schema string) {
 	t.Helper()
+	source, schema := d.EmptySource(t)
+	return OpenDB(t, d.SQLName, source, size), schema
+}
+
+// EmptySource is like [Driver.Empty], but returns a connection string.
+func (d Driver) EmptySource(t *testing.T) (source, schema string) {
+	t.Helper()
 	switch d.Dialect {
 	case sqlstore.PostgreSQL():
 		schema = pgtest.Schema(t)
-		return OpenDB(t, d.SQLName, PostgreSQLAddress(t, "search_path="+schema), size), schema
+		return PostgreSQLAddress(t, "search_path="+schema), schema
 	case sqlstore.MySQL():
 		config := MySQLConfig(t, d.options)
-		return OpenDB(t, d.SQLName, config.FormatDSN(), size), config.DBName
+		return config.FormatDSN(), config.DBName
 	}
-	return OpenDB(t, d.SQLName, "file:"+filepath.Join(t.TempDir(), "test.db")+"?"+d.options, size), ""
+	return "file:" + filepath.Join(t.TempDir(), "test.db") + "?" + d.options, ""
 }
 
 // Open opens a store without rows. On PostgreSQL, earlier tests may have used its schema.

@@ -3,10 +3,14 @@ package shardtest
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -25,6 +29,12 @@ func testRecoveryOnShards(t *testing.T, s Shop) {
 		require.NoError(t, try(line))
 		return out.String()
 	}
+	isPaused := func() bool {
+		ctx := background.WithPoll(t.Context(), background.NewFreshPoll(time.Second))
+		record, err := view.Lookup(ctx, idempotency.Key(pause.Key("shipping")))
+		require.NoError(t, err)
+		return record != nil
+	}
 	for _, customer := range []string{LowCustomer, HighCustomer} {
 		s.Process(t, "unpublished", customer)
 		s.Process(t, "published", customer)
@@ -32,10 +42,12 @@ func testRecoveryOnShards(t *testing.T, s Shop) {
 	}
 
 	run("pause shipping")
+	require.True(t, isPaused())
 	require.Contains(t, run("status"), "shipping has been paused")
 	require.ErrorContains(t, try("forget shipping --since 2001-01-01T00:00:00Z"), "keep 2 claims")
 	require.Regexp(t, `(?s)4 events since.*2 events will not run again.*Deleted: 2 claims`, out.String())
 	run("resume shipping")
+	require.False(t, isPaused())
 
 	s.RequireRows(t, 2, "idempotency_claim")
 	require.Regexp(t, `(?s)resume.*forget-since.*pause.*discard`, run("changes shipping"))

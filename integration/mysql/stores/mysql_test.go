@@ -10,6 +10,7 @@ import (
 	"gorm.io/driver/mysql"
 	"gorm.io/gorm"
 
+	"github.com/watermill-idempotency/idempotency/integration/internal/backgroundtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/migrationtest"
@@ -71,6 +72,11 @@ func TestORMs(t *testing.T) {
 func TestUnprotectedWrites(t *testing.T) {
 	t.Parallel()
 	unprotectedtest.Run(t, dbtest.Drivers{dbtest.MySQL})
+}
+
+func TestBackgroundJobs(t *testing.T) {
+	t.Parallel()
+	backgroundtest.Run(t, drivers)
 }
 
 func TestRepairs(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
@@ -91,7 +92,9 @@ func (f *Failures) Run(ctx context.Context, _ iter.Seq[string]) {
 	wait.Every(ctx, limits.FailureSweepInterval, func() {
 		isDue := f.isSweepDue.Swap(false)
 		if isDue {
-			f.sweep(ctx, allEvents)
+			// A store's middlewares usually start together, so their sweeps are due together too.
+			poll := background.NewFreshPoll(limits.FailureSweepInterval)
+			f.sweep(background.WithPoll(ctx, poll), allEvents)
 		}
 	})
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
@@ -35,6 +36,9 @@ type Purger interface {
 // redeliver since. That way, even a short-lived process can purge. If there is no such claim, or it
 // may come from the retry of a parked event, the job relies on the deliveries that this process has
 // seen, which [purgeSchedule] tracks.
+//
+// Each subscriber's purge has its own goroutine. In the library's stores, they take turns with one
+// connection per database; see [background.Queue].
 type Retention struct {
 	Store  Purger
 	Period time.Duration
@@ -121,7 +125,7 @@ func (r *Retention) purge(subscriberID string, run purgeRun) {
 // runPass deletes expired claims until the deadline. It returns how many it deleted even if it
 // fails.
 func (r *Retention) runPass(subscriberID string, run purgeRun, deadline time.Time) (int64, error) {
-	ctx, cancel := context.WithDeadline(context.Background(), deadline)
+	ctx, cancel := context.WithDeadline(background.WithQueue(context.Background()), deadline)
 	defer cancel()
 
 	var deleted int64
@@ -163,16 +167,13 @@ func (r *Retention) wasActiveInMiddleThird(ctx context.Context, subscriberID str
 		return false
 	}
 
-	// Activity has its own guard so that a panic, like an error, doesn't stop the purge.
+	// Activity has its own guard so that a panic, like an error, doesn't stop the purge, which can
+	// go by the deliveries that this process has seen. If one shard is down, the counts from the
+	// others are still proof.
 	var counts []int64
-	err := fault.Guard(func() (err error) {
+	_ = fault.Guard(func() (err error) {
 		counts, err = r.Store.Activity(ctx, subscriberID, r.Period, intervals)
 		return err
 	})
-	if err != nil {
-		// The purge can go ahead without this proof, using the deliveries that this process has
-		// seen.
-		return false
-	}
 	return len(counts) == intervals && counts[middle] > 0
 }

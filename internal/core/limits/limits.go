@@ -308,6 +308,13 @@ const (
 
 	// PurgeCheckInterval is how often the middleware checks whether a purge is due.
 	PurgeCheckInterval = FirstPurgeDelay
+
+	// PurgeRound is the time that a database's purges divide among themselves for one turn each.
+	PurgeRound = 2 * time.Second
+
+	// PurgeStepTimeout is how long a purge's turn can keep other purges waiting before it's
+	// interrupted. It exceeds [PurgeRound] by far more than a healthy batch of claims takes.
+	PurgeStepTimeout = 5 * time.Second
 )
 
 // Health checks.

@@ -2,6 +2,7 @@
 //
 // A pause is a row in the claims table, so it needs no extra table or privilege. In each instance,
 // a [Switch] polls for that row, and [Subscribe] stops delivering messages while the row exists.
+// The library's stores answer the polls of all switches with one query; see package background.
 package pause
 
 import (
@@ -29,6 +30,9 @@ const (
 // Vitess vindex accepts this one.
 const shardSuffix = "@0"
 
+// EventID is the event ID of every row that pauses a handler.
+const EventID = "pause" + shardSuffix
+
 // Store reads and writes the rows for pauses and heartbeats.
 type Store interface {
 	Has(ctx context.Context, key event.Key) (bool, error)
@@ -38,7 +42,12 @@ type Store interface {
 
 // Key returns the key of the row that pauses a subscriber ID.
 func Key(subscriberID string) event.Key {
-	return event.Key{SubscriberID: Prefix + subscriberID, EventID: "pause" + shardSuffix}
+	return event.Key{SubscriberID: Prefix + subscriberID, EventID: EventID}
+}
+
+// IsKey reports whether key is a result of [Key].
+func IsKey(key event.Key) bool {
+	return key.EventID == EventID && strings.HasPrefix(key.SubscriberID, Prefix)
 }
 
 // Owns reports whether the rows with this subscriber ID are pauses or heartbeats rather than real

@@ -5,6 +5,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -15,8 +16,11 @@ func (s *Switch) poll(ctx context.Context) {
 	var beat heartbeat
 	wasBlocked := false
 
+	// A handler that was paused a moment ago must not start on the strength of an earlier query.
+	poll := background.NewFreshPoll(limits.PauseInterval)
+
 	for ctx.Err() == nil {
-		err := s.refreshState(ctx)
+		err := s.refreshState(ctx, poll)
 		if err == nil {
 			beat = s.renewHeartbeat(ctx, beat)
 		}
@@ -30,13 +34,14 @@ func (s *Switch) poll(ctx context.Context) {
 		}
 		wasBlocked = isBlocked
 
-		wait.Sleep(ctx, limits.PauseInterval)
+		wait.Sleep(ctx, poll.Delay())
+		poll = background.NewPoll(limits.PauseInterval)
 	}
 }
 
 // refreshState sets the switch to the stored state. If the query fails, the switch stays as it is.
-func (s *Switch) refreshState(ctx context.Context) error {
-	isPaused, err := queryPaused(ctx, s.store, s.subscriberID)
+func (s *Switch) refreshState(ctx context.Context, poll *background.Poll) error {
+	isPaused, err := queryPaused(background.WithPoll(ctx, poll), s.store, s.subscriberID)
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -102,7 +103,10 @@ func (w *Watcher) stateOf(subscriberID string) *handlerState {
 // logIfPaused logs an error, once per pause, if a handler that is still processing events should be
 // paused.
 func (w *Watcher) logIfPaused(subscriberID string, handler *handlerState) {
-	isPaused, err := queryPaused(context.Background(), w.Store, subscriberID)
+	// An earlier query could report a pause that had ended before the event was processed.
+	ctx := background.WithPoll(context.Background(), background.NewFreshPoll(limits.PauseInterval))
+
+	isPaused, err := queryPaused(ctx, w.Store, subscriberID)
 	if err != nil {
 		// The handler's events report database problems themselves.
 		return

@@ -5,6 +5,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
@@ -15,6 +16,9 @@ type passRunner struct {
 	logger     watermill.LoggerAdapter
 	fields     watermill.LogFields
 	lastFailed bool
+
+	// needsFresh keeps the next pass from using the results of earlier searches.
+	needsFresh bool
 }
 
 func (p *passRunner) run(ctx context.Context, pass func(ctx context.Context) error) {
@@ -22,11 +26,21 @@ func (p *passRunner) run(ctx context.Context, pass func(ctx context.Context) err
 	defer cancel()
 
 	err := fault.Guard(func() error {
-		return pass(passCtx)
+		return pass(background.WithPoll(passCtx, p.nextPoll()))
 	})
 	if err != nil && !p.lastFailed && ctx.Err() == nil {
 		const line = "idempotency: search for returned messages that are left behind failed; trying again each minute"
 		p.logger.Error(line, err, p.fields)
 	}
 	p.lastFailed = err != nil
+}
+
+// nextPoll lets a pass share its searches with the other handlers. A result may be up to an interval
+// old, which is safe because an event is looked up again before its messages are published.
+func (p *passRunner) nextPoll() *background.Poll {
+	if p.needsFresh {
+		p.needsFresh = false
+		return background.NewFreshPoll(limits.LeftoversInterval)
+	}
+	return background.NewPoll(limits.LeftoversInterval)
 }

@@ -108,7 +108,8 @@ func (r *recovery) start() (stop func()) {
 }
 
 func (r *recovery) loop(ctx context.Context, stopped <-chan struct{}) {
-	passes := passRunner{logger: r.Logger, fields: r.logFields()}
+	// The first pass may be the only one, so it has to see everything.
+	passes := passRunner{logger: r.Logger, fields: r.logFields(), needsFresh: true}
 
 	for {
 		passes.run(ctx, r.publishLeftovers)

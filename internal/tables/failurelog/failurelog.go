@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
@@ -33,6 +34,15 @@ type Table struct {
 
 	// knownToExist caches a positive result of [Table.Exists].
 	knownToExist atomic.Bool
+
+	// sweeps lets several middlewares share their periodic calls to [Table.Failed].
+	sweeps *background.Shared[listing, []idempotency.FailedEvent]
+}
+
+// listing holds the arguments of [Table.Failed].
+type listing struct {
+	eventID string
+	limit   int
 }
 
 var _ idempotency.FailureLog = (*Table)(nil)
@@ -45,7 +55,7 @@ func New(t *tables.Tables, version int) (*Table, error) {
 		return nil, err
 	}
 
-	log := &Table{Statements: statements, tables: t}
+	log := &Table{Statements: statements, tables: t, sweeps: background.NewShared[listing, []idempotency.FailedEvent]()}
 	log.knownToExist.Store(version >= migrations.FailuresVersion)
 	return log, nil
 }
@@ -79,6 +89,14 @@ func (t *Table) SaveFailure(ctx context.Context, e idempotency.FailedEvent) erro
 // Failed also deletes the settled failures that match eventID, since they may contain personal
 // data.
 func (t *Table) Failed(ctx context.Context, eventID string, limit int) ([]idempotency.FailedEvent, error) {
+	key := listing{eventID: eventID, limit: limit}
+	events, err := t.sweeps.Get(ctx, key, func() ([]idempotency.FailedEvent, error) {
+		return t.listAllShards(ctx, eventID, limit)
+	})
+	return slices.Clone(events), err
+}
+
+func (t *Table) listAllShards(ctx context.Context, eventID string, limit int) ([]idempotency.FailedEvent, error) {
 	if t.tables.Sharding == nil {
 		return t.listAndCleanUp(ctx, eventID, limit)
 	}

@@ -3,6 +3,8 @@ package parkedevents
 import (
 	"context"
 	"database/sql"
+	"slices"
+	"strconv"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -11,8 +13,55 @@ import (
 
 // Poll implements [parked.Table].
 func (t *Table) Poll(ctx context.Context) ([]parked.Backlog, error) {
+	const action = "look for parked events"
+
+	// On PostgreSQL, reading the events takes a transaction and therefore three round trips. The
+	// names' totals show in one that there's still nothing to read.
+	if t.isPostgreSQL() && t.wasRecentlyEmpty() {
+		backlogs, err := t.pollTotals(ctx)
+		if err != nil {
+			return nil, tables.WrapError(action, err)
+		}
+		if !hasEvents(backlogs) {
+			return backlogs, nil
+		}
+	}
+
+	t.foundEmptyAt.Store(nil)
 	backlogs, err := queryPool(ctx, t, scanBacklog, t.poll, parked.HeartbeatTimeout.Microseconds())
-	return backlogs, tables.WrapError("look for parked events", err)
+	if err == nil && !hasEvents(backlogs) {
+		now := time.Now()
+		t.foundEmptyAt.Store(&now)
+	}
+	return backlogs, tables.WrapError(action, err)
+}
+
+// wasRecentlyEmpty reports whether a full poll has found no events. That expires, because the totals
+// can be wrong after someone has changed the tables with SQL.
+func (t *Table) wasRecentlyEmpty() bool {
+	foundEmptyAt := t.foundEmptyAt.Load()
+	return foundEmptyAt != nil && time.Since(*foundEmptyAt) < parked.HeartbeatInterval
+}
+
+// pollTotals returns every name's backlog without checking whether any events are due.
+func (t *Table) pollTotals(ctx context.Context) ([]parked.Backlog, error) {
+	// An argument would cost lib/pq another round trip.
+	timeout := strconv.FormatInt(parked.HeartbeatTimeout.Microseconds(), 10)
+	query := t.expand("select name, events, served_at > {now} - " + timeout +
+		", null, null from {schema}idempotency_parked_name")
+
+	var backlogs []parked.Backlog
+	err := t.tables.WithConn(ctx, nil, func(conn *sql.Conn) (err error) {
+		backlogs, err = queryAll(ctx, t.tables.On(conn), scanBacklog, query)
+		return err
+	})
+	return backlogs, err
+}
+
+func hasEvents(backlogs []parked.Backlog) bool {
+	return slices.ContainsFunc(backlogs, func(b parked.Backlog) bool {
+		return b.Events != 0 || b.IsDue || b.HasRetrying
+	})
 }
 
 func scanBacklog(rows *sql.Rows, b *parked.Backlog) error {
@@ -29,14 +78,17 @@ func scanBacklog(rows *sql.Rows, b *parked.Backlog) error {
 
 // Names implements [parked.Table].
 func (t *Table) Names(ctx context.Context) ([]parked.Name, error) {
-	const action = "read the names of parked events"
+	// Every purge begins by reading the names.
+	var names []parked.Name
+	err := t.tables.Purges.Do(ctx, func(ctx context.Context) (err error) {
+		if err := t.requireTables(ctx); err != nil {
+			return err
+		}
 
-	if err := t.requireTables(ctx); err != nil {
-		return nil, tables.WrapError(action, err)
-	}
-
-	names, err := queryPool(ctx, t, scanName, t.names)
-	return names, tables.WrapError(action, err)
+		names, err = queryPool(ctx, t, scanName, t.names)
+		return err
+	})
+	return names, tables.WrapError("read the names of parked events", err)
 }
 
 func scanName(rows *sql.Rows, n *parked.Name) error {

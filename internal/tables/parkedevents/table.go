@@ -39,6 +39,9 @@ type Table struct {
 	// coordinators maps each name to its [coordinator].
 	coordinators sync.Map
 
+	// foundEmptyAt is when the last full poll ran, or nil if it found any events.
+	foundEmptyAt atomic.Pointer[time.Time]
+
 	// secondConnFailedAt is when [Table.queryOnSecondConn] last failed to get a connection.
 	secondConnFailedAt atomic.Pointer[time.Time]
 }

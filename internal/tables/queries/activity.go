@@ -14,9 +14,12 @@ const clockSkewAllowance = time.Second
 
 // Activity implements [idempotency.Operator].
 func (q *Queries) Activity(ctx context.Context, subscriberID string, period time.Duration, parts int) ([]int64, error) {
-	end := time.Now().Add(clockSkewAllowance)
-
-	counts, err := q.estimateCounts(ctx, subscriberID, end.Add(-period), end, parts)
+	var counts []int64
+	err := q.tables.Purges.Do(ctx, func(ctx context.Context) (err error) {
+		end := time.Now().Add(clockSkewAllowance)
+		counts, err = q.estimateCounts(ctx, subscriberID, end.Add(-period), end, parts)
+		return err
+	})
 	return counts, tables.WrapError("count claims by time", err)
 }
 

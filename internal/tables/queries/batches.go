@@ -6,12 +6,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // batchFunc processes the claims made after from, up to and including to. It returns the number of
 // claims that it counted or deleted.
-type batchFunc func(conn tables.Conn, from, to string) (int64, error)
+type batchFunc func(ctx context.Context, conn tables.Conn, from, to string) (int64, error)
 
 // inBatches walks through a subscriber's claims that were made after from and are older than
 // olderThan, calling do for each batch in a short transaction of its own. It returns the total for
@@ -26,15 +27,19 @@ func (q *Queries) inBatches(
 	do batchFunc,
 ) (int64, error) {
 	var total int64
-	for {
+	err := q.tables.Purges.Repeat(ctx, func(ctx context.Context) (bool, error) {
 		var (
 			to    string
 			found bool
 			count int64
 		)
 		err := q.tables.Write(ctx, func(conn tables.Conn) error {
+			// The retention job has only found it safe to delete the claims that were old enough
+			// when it asked, and not those that have aged while it was waiting for its turn.
+			minAge := olderThan + background.QueuedFor(ctx)
+
 			var err error
-			to, found, err = q.nextBatchEnd(ctx, conn, subscriberID, from, olderThan)
+			to, found, err = q.nextBatchEnd(ctx, conn, subscriberID, from, minAge)
 			if err != nil {
 				return err
 			}
@@ -42,19 +47,21 @@ func (q *Queries) inBatches(
 				return nil
 			}
 
-			count, err = do(conn, from, to)
+			count, err = do(ctx, conn, from, to)
 			return err
 		})
 		if err != nil {
-			return total, err
+			return false, err
 		}
 		if !found {
-			return total, nil
+			return true, nil
 		}
 
 		total += count
 		from = to
-	}
+		return false, nil
+	})
+	return total, err
 }
 
 // nextBatchEnd finds the oldest [batchSize] claims made after from, and returns the time of the

@@ -50,7 +50,10 @@ func (q *Queries) Forget(ctx context.Context, key idempotency.Key) (existed bool
 func (q *Queries) Purge(ctx context.Context, subscriberID string, olderThan time.Duration) (int64, error) {
 	// Purge failures first, because only the claim shows that a failed event was processed in the
 	// end.
-	if err := q.failures.Purge(ctx, subscriberID, olderThan); err != nil {
+	err := q.tables.Purges.Do(ctx, func(ctx context.Context) error {
+		return q.failures.Purge(ctx, subscriberID, olderThan)
+	})
+	if err != nil {
 		return 0, err
 	}
 
@@ -69,14 +72,17 @@ func (q *Queries) Purge(ctx context.Context, subscriberID string, olderThan time
 		}
 	}
 
-	if err := q.audit.Purge(ctx, subscriberID, olderThan); err != nil {
-		return deleted, err
-	}
-	return deleted, q.purgeSharedAuditEntries(ctx, olderThan)
+	err = q.tables.Purges.Do(ctx, func(ctx context.Context) error {
+		if err := q.audit.Purge(ctx, subscriberID, olderThan); err != nil {
+			return err
+		}
+		return q.purgeSharedAuditEntries(ctx, olderThan)
+	})
+	return deleted, err
 }
 
 func (q *Queries) purgeClaims(ctx context.Context, subscriberID string, olderThan time.Duration) (int64, error) {
-	purgeBatch := func(conn tables.Conn, from, to string) (int64, error) {
+	purgeBatch := func(ctx context.Context, conn tables.Conn, from, to string) (int64, error) {
 		return tables.Affected(conn.ExecContext(ctx, q.purge, subscriberID, from, to))
 	}
 

@@ -18,12 +18,14 @@ func (q *Queries) CountSince(
 	subscriberID string,
 	since time.Time,
 ) (processed, unpublished int64, err error) {
-	processed, err = q.inBatchesSince(ctx, subscriberID, since, func(conn tables.Conn, from, to string) (int64, error) {
+	countBatch := func(ctx context.Context, conn tables.Conn, from, to string) (int64, error) {
 		var count, withMessages int64
 		err := conn.Scan(ctx, q.countBatch, []any{subscriberID, from, to, discardedTopics}, &count, &withMessages)
 		unpublished += withMessages
 		return count, err
-	})
+	}
+
+	processed, err = q.inBatchesSince(ctx, subscriberID, since, countBatch)
 	return processed, unpublished, tables.WrapError("count claims since a time", err)
 }
 
@@ -31,9 +33,11 @@ func (q *Queries) CountSince(
 // messages. On MySQL, it also skips locked claims. It returns the number of claims deleted, even on
 // error.
 func (q *Queries) ForgetSince(ctx context.Context, subscriberID string, since time.Time) (int64, error) {
-	deleted, err := q.inBatchesSince(ctx, subscriberID, since, func(conn tables.Conn, from, to string) (int64, error) {
+	forgetBatch := func(ctx context.Context, conn tables.Conn, from, to string) (int64, error) {
 		return tables.Affected(conn.ExecContext(ctx, q.forgetBatch, subscriberID, from, to, discardedTopics))
-	})
+	}
+
+	deleted, err := q.inBatchesSince(ctx, subscriberID, since, forgetBatch)
 	return deleted, tables.WrapError("forget claims since a time", err)
 }
 

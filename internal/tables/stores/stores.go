@@ -10,6 +10,7 @@ import (
 	"fmt"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
 	"github.com/watermill-idempotency/idempotency/internal/database/conns"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -20,6 +21,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/tables/parkedevents"
+	"github.com/watermill-idempotency/idempotency/internal/tables/polls"
 	"github.com/watermill-idempotency/idempotency/internal/tables/queries"
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 )
@@ -33,6 +35,7 @@ type Parts struct {
 	Failures *failurelog.Table
 	Outboxes *outboxes.Tables
 	Queries  *queries.Queries
+	Polls    *polls.Reader
 	Audit    *audit.Table
 	Parked   *parkedevents.Table
 	Search   *search.Searcher
@@ -84,9 +87,9 @@ func (p Parts) Operator() idempotency.Operator {
 	common := operatorCommon{Table: p.Calls, FailureLog: p.Failures, OutboxLister: p.Outboxes}
 
 	if p.Tables.Sharding != nil {
-		return shardedOperator{Sharded: queries.Sharded{Queries: p.Queries}, operatorCommon: common}
+		return shardedOperator{Source: p.Polls, sharded: sharded{queries.Sharded{Queries: p.Queries}, common}}
 	}
-	return unshardedOperator{Queries: p.Queries, operatorCommon: common}
+	return unshardedOperator{Source: p.Polls, unsharded: unsharded{p.Queries, common}}
 }
 
 // operatorCommon supplies the methods that are the same with or without a shard key.
@@ -96,15 +99,28 @@ type operatorCommon struct {
 	idempotency.OutboxLister
 }
 
-type unshardedOperator struct {
+type unsharded struct {
 	*queries.Queries
 	operatorCommon
 }
 
-type shardedOperator struct {
+type sharded struct {
 	queries.Sharded
 	operatorCommon
 }
+
+// In these types, the methods of [polls.Source] take precedence because they're less deeply nested.
+type (
+	unshardedOperator struct {
+		polls.Source
+		unsharded
+	}
+
+	shardedOperator struct {
+		polls.Source
+		sharded
+	}
+)
 
 var (
 	_ idempotency.FailureLog = unshardedOperator{}
@@ -114,6 +130,7 @@ var (
 // attachPool sets the fields of t that depend on the store's connection pool.
 func attachPool(t *tables.Tables, access tables.Access, limit conns.Limit) {
 	t.Access = access
+	t.Purges = background.NewQueue()
 
 	if t.Identity == "" {
 		// All stores on a pool share its limit, so the limit's address identifies the pool.
@@ -135,8 +152,9 @@ func newParts(t *tables.Tables, version int, limit conns.Limit) (Parts, error) {
 	claimQueries, queriesErr := queries.New(t, claimTable, failureTable, auditTable)
 	parkedTable, parkedErr := parkedevents.New(t, auditTable, limit)
 	searcher, searchErr := search.New(t)
+	pollReader, pollsErr := polls.New(t, pollSource(t, claimQueries))
 
-	err := errors.Join(claimsErr, callsErr, failuresErr, auditErr, queriesErr, parkedErr, searchErr)
+	err := errors.Join(claimsErr, callsErr, failuresErr, auditErr, queriesErr, parkedErr, searchErr, pollsErr)
 	if err != nil {
 		return Parts{}, err
 	}
@@ -148,10 +166,19 @@ func newParts(t *tables.Tables, version int, limit conns.Limit) (Parts, error) {
 		Failures: failureTable,
 		Outboxes: outboxes.New(t),
 		Queries:  claimQueries,
+		Polls:    pollReader,
 		Audit:    auditTable,
 		Parked:   parkedTable,
 		Search:   searcher,
 	}, nil
+}
+
+// pollSource returns the queries that cover all of t's shards.
+func pollSource(t *tables.Tables, q *queries.Queries) polls.Source {
+	if t.Sharding != nil {
+		return queries.Sharded{Queries: q}
+	}
+	return q
 }
 
 // checkDatabase verifies that the database accepts an event's statements, and warns if the library

@@ -199,6 +199,12 @@ select $2 as first,
 select concat(claimed_at) from `shop`.idempotency_claim force index (idempotency_claim_age)
 	where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1;
 
+-- polls.Statements.pauses
+rollback and no chain no release;
+	select subscriber_id, event_id, topic, fingerprint, concat(claimed_at)
+	from `shop`.idempotency_claim force index (primary)
+	where subscriber_id like $1 and event_id = $2 limit 1000000;
+
 -- Insert with a level
 do 0;
 set transaction isolation level serializable;

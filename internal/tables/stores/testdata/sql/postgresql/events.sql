@@ -224,6 +224,10 @@ select to_json(claimed_at) from shop.idempotency_claim where subscriber_id = $1 
 -- queries.Statements.name
 select current_database()::text;
 
+-- polls.Statements.pauses
+select subscriber_id, event_id, topic, encode(fingerprint, 'base64'), to_json(claimed_at)
+	from shop.idempotency_claim where subscriber_id like '(paused) %';
+
 -- Insert
 begin;
 

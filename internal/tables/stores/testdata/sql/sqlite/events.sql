@@ -184,6 +184,10 @@ select claimed_at from main.idempotency_claim where subscriber_id = $1 and topic
 -- queries.Statements.name
 select file from pragma_database_list where name = 'main';
 
+-- polls.Statements.pauses
+select subscriber_id, event_id, topic, cast(fingerprint as blob), claimed_at
+	from main.idempotency_claim where subscriber_id glob '(paused) *';
+
 -- Insert
 pragma main.synchronous = full; pragma query_only = off; begin immediate; savepoint idempotency_claim;
 
