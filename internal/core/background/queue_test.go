@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/background"
@@ -52,7 +51,9 @@ func (p *purges) start(steps int64, each time.Duration) *atomic.Int64 {
 
 	p.wg.Go(func() {
 		_ = p.queue.Repeat(background.WithQueue(p.t.Context()), func(ctx context.Context) (bool, error) {
-			assert.EqualValues(p.t, 1, p.running.Add(1))
+			if p.running.Add(1) > 1 {
+				p.t.Error("two steps overlap")
+			}
 			defer p.running.Add(-1)
 
 			if !wait.Sleep(ctx, each) {
