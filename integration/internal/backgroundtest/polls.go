@@ -26,29 +26,43 @@ func testIdleHandlersSharePolls(t *testing.T, d dbtest.Driver) {
 
 	db.slowDown(10 * time.Second)
 	_, connections := db.watch(9 * time.Second)
-	require.LessOrEqual(t, connections, 4, "one each for pauses, parking, leftovers and saved errors")
 
 	db.slowDown(0)
 	<-time.After(time.Minute)
 	statements, _ := db.watch(time.Minute)
+
+	require.LessOrEqual(t, connections, 4, "one each for pauses, parking, leftovers and saved errors")
 	require.LessOrEqual(t, statements, 170)
 }
 
 func testPauseTakesOneInterval(t *testing.T, d dbtest.Driver) {
 	first, second := open(t, d), open(t, d)
+
+	// Slow first polls make the handlers start at different moments of a round.
+	second.slowDown(300*time.Millisecond, pause.Prefix)
 	s := (&service{store: sharded(t, first, second), option: idempotency.WithPause(), handlers: handlers}).start(t)
-	key := idempotency.Key(pause.Key(name(1)))
+	second.slowDown(0)
+	<-time.After(limits.PauseInterval)
+
+	var keys []idempotency.Key
+	for i := range handlers / 2 {
+		keys = append(keys, idempotency.Key(pause.Key(name(i))))
+	}
 
 	// The pauses fall on different moments of a round. A copy on one shard is enough.
 	for i := 1; i <= 5; i++ {
 		<-time.After(limits.PauseInterval / 5)
-		require.NoError(t, stores.Commit(t.Context(), second, idempotency.Claim{Key: key}))
+		for _, key := range keys {
+			require.NoError(t, stores.Commit(t.Context(), second, idempotency.Claim{Key: key}))
+		}
 		<-time.After(limits.PauseInterval + time.Millisecond)
-		require.Len(t, s.log.With("the handler is paused"), i)
+		require.Len(t, s.log.With("the handler is paused"), i*len(keys))
 
-		require.NoError(t, dbtest.ErrorOf(second.Forget(t.Context(), key)))
+		for _, key := range keys {
+			require.NoError(t, dbtest.ErrorOf(second.Forget(t.Context(), key)))
+		}
 		<-time.After(limits.PauseInterval + time.Millisecond)
-		require.Len(t, s.log.With("the handler is resumed"), i)
+		require.Len(t, s.log.With("the handler is resumed"), i*len(keys))
 	}
 
 	statements, connections := second.watch(5 * limits.PauseInterval)
@@ -144,10 +158,10 @@ func testHeartbeatsOfTwoInstancesMeet(t *testing.T, d dbtest.Driver) {
 	require.NoError(t, err)
 	require.NoError(t, dbtest.ErrorOf(other.ExecContext(t.Context(), "update idempotency_parked_name set served_at = 2")))
 
-	_, connections := db.watch(parked.HeartbeatInterval * 3 / 2)
-	require.Equal(t, 1, connections)
-
-	_, connections = db.watch(parked.HeartbeatInterval)
-	require.Greater(t, connections, 1, "the other instance never commits, so the handlers have to wait for it")
+	_, firstRound := db.watch(parked.HeartbeatInterval * 3 / 2)
+	_, secondRound := db.watch(parked.HeartbeatInterval)
 	require.NoError(t, other.Rollback())
+
+	require.Equal(t, 1, firstRound)
+	require.Greater(t, secondRound, 1, "the other instance never commits, so the handlers have to wait for it")
 }
