@@ -51,7 +51,7 @@ func (postgreSQL) statements(fill tables.Filler) Statements {
 			p.uuid, encode(p.metadata, 'base64'), encode(p.payload, 'base64'), ` + pgHasStandbys + `
 		from {schema}idempotency_claim c
 		left join {schema}idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
-		where c.subscriber_id = $1 and c.event_id = $2`)
+		where c.subscriber_id = ` + tables.OpaqueSubscriber + ` and c.event_id = $2`)
 
 	return Statements{
 		// The last column is true until PrepareSession has run, and again after a RESET ALL.

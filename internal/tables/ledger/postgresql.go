@@ -6,6 +6,11 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 // The last column reports whether the call is in progress.
 const postgreSQLSelectCall = `select name, key, request, answer, to_json(begun_at), attempts, answer is null and held_until > now()`
 
+// postgreSQLIsOpen means "answer is null", for statements that find a call by its primary key. That
+// spelling would let the planner use the index of open calls, which its statistics usually show as
+// empty, and read every call that an outage has left open.
+const postgreSQLIsOpen = `num_nulls(answer) = 1`
+
 func postgreSQLStatements(fill tables.Filler) Statements {
 	return Statements{
 		beginCall: []string{fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until) values ($1, $2, $3, $4, now() + make_interval(secs => $5))
@@ -16,7 +21,8 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 		answerCall: fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until, answer) values ($1, $2, $3, $4, now(), $5)
 			on conflict (name, key) do update set answer = coalesce(c.answer, excluded.answer) returning answer`),
 
-		callNotExecuted: fill(`delete from {schema}idempotency_call where name = $1 and key = $2 and holder = $3 and attempts = 1 and answer is null`),
+		callNotExecuted: fill(`delete from {schema}idempotency_call
+			where name = $1 and key = $2 and holder = $3 and attempts = 1 and ` + postgreSQLIsOpen),
 
 		readCall: fill(postgreSQLSelectCall + `
 			from {schema}idempotency_call where name = $1 and key = $2`),
@@ -32,6 +38,7 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 
 		answerCallByHand: fill(`update {schema}idempotency_call set answer = $1 where name = $2 and key = $3`),
 
-		forgetCall: fill(`delete from {schema}idempotency_call where name = $1 and key = $2 and answer is null and held_until <= now()`),
+		forgetCall: fill(`delete from {schema}idempotency_call
+			where name = $1 and key = $2 and ` + postgreSQLIsOpen + ` and held_until <= now()`),
 	}
 }

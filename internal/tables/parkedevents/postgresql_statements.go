@@ -1,5 +1,7 @@
 package parkedevents
 
+import "github.com/watermill-idempotency/idempotency/internal/tables"
+
 // In this file's SQL, "line" is the queue hash, "place" is an event's position in its queue, and
 // "joined" is the name's revision when the event joined its error group.
 
@@ -20,6 +22,10 @@ const isTableSmall = `(select pg_relation_size('{schema}idempotency_parked') <= 
 // selectQueuedHashes returns the queue hash and event hash of every queued event as the keys of a
 // JSON object. The object serves as a set, so its values mean nothing.
 const selectQueuedHashes = `select coalesce(jsonb_object_agg(line, 0) || jsonb_object_agg(event_hash, 0), '{}') from {schema}idempotency_parked where line is not null`
+
+// dropClaimOnPostgreSQL replaces [Statements.dropClaim].
+const dropClaimOnPostgreSQL = `delete from {schema}idempotency_claim
+	where subscriber_id = ` + tables.OpaqueSubscriber + ` and event_id = $2`
 
 // finishOnPostgreSQL deletes finished events, promotes and leases the events behind them, and
 // updates the name's totals. It returns each leased event with the position of its request. Its

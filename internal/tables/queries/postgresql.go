@@ -69,7 +69,8 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 	return Statements{
 		forgetProduced: fill(`delete from {schema}idempotency_produced_message where subscriber_id = $1 and event_id = $2`),
 
-		forgetClaim: fill(`delete from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2`),
+		forgetClaim: fill(`delete from {schema}idempotency_claim
+			where subscriber_id = ` + tables.OpaqueSubscriber + ` and event_id = $2`),
 
 		unpublished: fill(`select subscriber_id, event_id, topic, to_json(claimed_at), messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,

@@ -29,14 +29,14 @@ select to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'),
 	p.uuid, encode(p.metadata, 'base64'), encode(p.payload, 'base64'), current_setting('synchronous_standby_names') <> ''
 	from shop.idempotency_claim c
 	left join shop.idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
-	where c.subscriber_id = $1 and c.event_id = $2 order by p.position;
+	where c.subscriber_id = (select $1::text) and c.event_id = $2 order by p.position;
 
 -- claims.Statements.peek
 select to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'),
 	p.uuid, encode(p.metadata, 'base64'), encode(p.payload, 'base64'), current_setting('synchronous_standby_names') <> ''
 	from shop.idempotency_claim c
 	left join shop.idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
-	where c.subscriber_id = $1 and c.event_id = $2 and current_setting('transaction_read_only') = 'off' order by p.position;
+	where c.subscriber_id = (select $1::text) and c.event_id = $2 and current_setting('transaction_read_only') = 'off' order by p.position;
 
 -- claims.Statements.Produce
 insert into shop.idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
@@ -99,7 +99,8 @@ insert into shop.idempotency_call as c (name, key, request, holder, held_until, 
 	on conflict (name, key) do update set answer = coalesce(c.answer, excluded.answer) returning answer;
 
 -- ledger.Statements.callNotExecuted
-delete from shop.idempotency_call where name = $1 and key = $2 and holder = $3 and attempts = 1 and answer is null;
+delete from shop.idempotency_call
+	where name = $1 and key = $2 and holder = $3 and attempts = 1 and num_nulls(answer) = 1;
 
 -- ledger.Statements.readCall
 select name, key, request, answer, to_json(begun_at), attempts, answer is null and held_until > now()
@@ -120,7 +121,8 @@ select name, key, request, answer, to_json(begun_at), attempts, answer is null a
 update shop.idempotency_call set answer = $1 where name = $2 and key = $3;
 
 -- ledger.Statements.forgetCall
-delete from shop.idempotency_call where name = $1 and key = $2 and answer is null and held_until <= now();
+delete from shop.idempotency_call
+	where name = $1 and key = $2 and num_nulls(answer) = 1 and held_until <= now();
 
 -- failurelog.Statements.saveFailure
 insert into shop.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
@@ -144,7 +146,8 @@ delete from shop.idempotency_failure where subscriber_id = $1 and failed_at < no
 delete from shop.idempotency_produced_message where subscriber_id = $1 and event_id = $2;
 
 -- queries.Statements.forgetClaim
-delete from shop.idempotency_claim where subscriber_id = $1 and event_id = $2;
+delete from shop.idempotency_claim
+	where subscriber_id = (select $1::text) and event_id = $2;
 
 -- queries.Statements.unpublished
 select subscriber_id, event_id, topic, to_json(claimed_at), messages from (
