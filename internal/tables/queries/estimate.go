@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
-	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -88,9 +87,8 @@ func mySQLPartsQuery(partQuery, subscriberID string, parts []timeRange) (string,
 	for i, part := range parts {
 		selects[i] = tables.Bind(partQuery, subscriberID, part.start.Format(layout), part.end.Format(layout))
 	}
-	union := tables.BoundSQL(strings.Join(selects, " union all "))
 
-	return "select claims, concat(early), concat(late) from ($1) parts order by first", []any{union}
+	return "select claims, concat(early), concat(late) from ($1) parts order by first", []any{unionOf(selects)}
 }
 
 // partsAsJSON encodes the parts as an array of [start, end] pairs. It uses SQLite's time format,

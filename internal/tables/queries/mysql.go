@@ -24,10 +24,11 @@ const (
 				from {schema}idempotency_produced_message p group by p.subscriber_id
 			)`
 
-	// mySQLClaimCount is the number of claims of subscriber s, capped at [maxCountedClaims]. It
-	// counts them only after finding that there are fewer than that.
-	mySQLClaimCount = `if((select 1 ` + mySQLFromSubscriberClaims + ` limit 1 offset {maxCountedOffset}) is null,
-					(select count(*) ` + mySQLFromSubscriberClaims + `), {maxCounted})`
+	// mySQLFromClaimRange selects the claims of subscriber $1 from time $2 to time $3, inclusive.
+	// With BETWEEN and two equal times, MariaDB would read and sort the whole range.
+	mySQLFromClaimRange = `from {schema}idempotency_claim force index (idempotency_claim_age)
+		where subscriber_id = $1 and claimed_at >= cast($2 as datetime(6))
+			and claimed_at < cast($3 as datetime(6)) + interval 1 microsecond`
 
 	// mySQLFromMessages selects the stored messages of subscriber $1.
 	mySQLFromMessages = `from {schema}idempotency_produced_message p force index (primary) where p.subscriber_id = $1`
@@ -58,12 +59,18 @@ func mySQLStatements(fill tables.Filler) Statements {
 				from {schema}idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
 			) event where claimed_at <= utc_timestamp(6) - interval $2 second order by claimed_at limit $3`),
 
+		// The number of claims is left at 0 for [Queries.countOnMySQL] to fill in.
 		stats: fill(mySQLSubscribers + `, ` + mySQLUnpublishedTotals + `
-			select s.id,
-				` + mySQLClaimCount + `,
-				concat(s.oldest), concat(s.newest), coalesce(u.events, 0), concat(u.oldest)
+			select s.id, 0, concat(s.oldest), concat(s.newest), coalesce(u.events, 0), concat(u.oldest)
 			from subscriber s left join unpublished u on u.subscriber_id = s.id order by s.id`),
-		statsLimit: maxCountedClaims,
+
+		allClaims:  fill(`select 1 from {schema}idempotency_claim`),
+		claimRange: fill(`select 1 ` + mySQLFromClaimRange),
+		countRange: fill(`select $4, count(*) from (select 1 ` + mySQLFromClaimRange + ` limit {mySQLMaxCounted}) few`),
+
+		timeSample: fill(`select $4, timestampdiff(microsecond, cast($2 as datetime(6)), (
+				select claimed_at ` + mySQLFromClaimRange + ` order by claimed_at limit 1 offset {claimsPerSample}
+			))`),
 
 		// The subquery finds the oldest remaining claims, so its maximum is where the batch ends.
 		oldest: fill(`select concat(max(claimed_at)) from (

@@ -15,7 +15,8 @@
 //   - Unpublished reads all unpublished messages.
 //   - Activity and CountBetween read up to 120 claims for each part of the period.
 //   - LastProcessed reads one claim, plus those of any events that operators have discarded since.
-//   - Stats reads all unpublished messages, and up to 20,000 claims for each subscriber.
+//   - Stats reads all unpublished messages, and up to 1,000 claims for each subscriber, or 16,000
+//     on SQLite.
 //
 // Run ANALYZE after importing claims, because PostgreSQL and MariaDB may scan a whole table for as
 // long as their statistics say that it's empty.

@@ -57,12 +57,11 @@ func sqliteStatements(fill tables.Filler) Statements {
 
 		stats: fill(sqliteSubscribers + `, ` + sqliteUnpublishedTotals + `
 			select s.id,
-				(select count(*) from (select 1 ` + sqliteFromSubscriberClaims + ` limit {maxCounted}) few),
+				(select count(*) from (select 1 ` + sqliteFromSubscriberClaims + ` limit {sqliteMaxCounted}) few),
 				(select min(c.claimed_at) ` + sqliteFromSubscriberClaims + `),
 				(select max(c.claimed_at) ` + sqliteFromSubscriberClaims + `),
 				coalesce(u.events, 0), u.oldest
 			from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id`),
-		statsLimit: maxCountedClaims,
 
 		// The subquery finds the oldest remaining claims, so its maximum is where the batch ends.
 		oldest: fill(`select max(claimed_at) from (

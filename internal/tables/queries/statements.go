@@ -7,8 +7,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// maxCountedClaims is the [Statements.statsLimit] of MySQL and SQLite.
-const maxCountedClaims = 10_000
+// [Queries.Stats] stops counting a subscriber's claims at these limits, and estimates them instead.
+const (
+	mySQLMaxCounted  = 1000
+	sqliteMaxCounted = 10_000
+)
 
 // batchSize is the number of claims in a batch of [Queries.inBatches]. A batch also includes any
 // further claims with the same time as its last one.
@@ -42,9 +45,18 @@ type Statements struct {
 	// stats returns a row of [idempotency.SubscriberStats] for each subscriber.
 	stats string
 
-	// statsLimit is the number at which stats stops counting a subscriber's claims. It's 0 if stats
-	// estimates large numbers itself.
-	statsLimit int64
+	// allClaims and claimRange are only explained, never run. claimRange takes a subscriber ID and
+	// two times. Only MySQL has these two statements and the next two.
+	allClaims  string
+	claimRange string
+
+	// countRange takes the arguments of claimRange and a label. It returns the label and the number
+	// of claims, up to [mySQLMaxCounted].
+	countRange string
+
+	// timeSample takes the same arguments as countRange. It returns the label and how many
+	// microseconds the first [claimsPerSample] claims took, or NULL if the range ends before that.
+	timeSample string
 
 	// oldest finds the oldest [batchSize] claims that [Queries.inBatches] hasn't visited yet. It
 	// takes the subscriber ID, a minimum age in seconds and the end of the previous batch. It
@@ -84,7 +96,8 @@ func limitPlaceholders() tables.Placeholders {
 		"batchSize":        strconv.Itoa(batchSize),
 		"sampleSize":       strconv.Itoa(sampleSize),
 		"halfSampleOffset": strconv.Itoa(sampleSize/2 - 1),
-		"maxCounted":       strconv.Itoa(maxCountedClaims),
-		"maxCountedOffset": strconv.Itoa(maxCountedClaims - 1),
+		"claimsPerSample":  strconv.Itoa(claimsPerSample),
+		"mySQLMaxCounted":  strconv.Itoa(mySQLMaxCounted),
+		"sqliteMaxCounted": strconv.Itoa(sqliteMaxCounted),
 	}
 }

@@ -15,17 +15,22 @@ import (
 // total number of claims.
 const estimateParts = 50
 
-// Stats implements [idempotency.Operator]. On error, it also returns the statistics read so far.
+// Stats implements [idempotency.Operator].
 func (q *Queries) Stats(ctx context.Context) ([]idempotency.SubscriberStats, error) {
 	stats, err := q.readStats(ctx)
 	if err != nil {
-		return stats, tables.WrapError("count claims", err)
+		return nil, tables.WrapError("count claims", err)
 	}
 
-	for i := range stats {
-		if err := q.estimateIfCapped(ctx, &stats[i]); err != nil {
-			return stats, tables.WrapError("count claims", err)
-		}
+	// PostgreSQL's query estimates large numbers by itself.
+	switch q.tables.Dialect.(type) {
+	case tables.MySQL, tables.Vitess:
+		err = q.countOnMySQL(ctx, stats)
+	case tables.SQLite:
+		err = q.estimateOnSQLite(ctx, stats)
+	}
+	if err != nil {
+		return nil, tables.WrapError("count claims", err)
 	}
 	return stats, nil
 }
@@ -74,22 +79,37 @@ func (q *Queries) readWithoutJIT(ctx context.Context, query string, scan func(ro
 	})
 }
 
-// estimateIfCapped raises stats.Claims to an estimate if the stats query stopped counting at its
-// limit. After an error, the estimate covers only the parts that were read.
-func (q *Queries) estimateIfCapped(ctx context.Context, stats *idempotency.SubscriberStats) error {
-	if q.statsLimit == 0 || stats.Claims < q.statsLimit {
-		return nil
+// estimateOnSQLite estimates the claims of each subscriber whose count stopped at its limit.
+func (q *Queries) estimateOnSQLite(ctx context.Context, stats []idempotency.SubscriberStats) error {
+	for i := range stats {
+		if stats[i].Claims < sqliteMaxCounted {
+			continue
+		}
+		if err := q.estimateFromParts(ctx, &stats[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// estimateFromParts raises stats.Claims to an estimate that needs no statistics. It reads thousands
+// of claims, and runs low if they arrived in bursts.
+func (q *Queries) estimateFromParts(ctx context.Context, stats *idempotency.SubscriberStats) error {
+	counts, err := q.estimateCounts(ctx, stats.SubscriberID, stats.Oldest, stats.Newest, estimateParts)
+	if err != nil {
+		return err
 	}
 
-	counts, err := q.estimateCounts(ctx, stats.SubscriberID, stats.Oldest, stats.Newest, estimateParts)
+	stats.Claims = max(stats.Claims, sumOf(counts))
+	return nil
+}
 
+func sumOf(counts []int64) int64 {
 	var total int64
 	for _, count := range counts {
 		total += count
 	}
-	stats.Claims = max(stats.Claims, total)
-
-	return err
+	return total
 }
 
 // SumStats merges the statistics of several shards into one entry per subscriber, ordered by

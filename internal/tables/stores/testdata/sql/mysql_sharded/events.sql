@@ -142,11 +142,28 @@ with subscriber (id, oldest, newest) as (
 	min((select c.claimed_at from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id)) as oldest
 	from `shop`.idempotency_produced_message p group by p.subscriber_id
 	)
-	select s.id,
-	if((select 1 from `shop`.idempotency_claim c where c.subscriber_id = s.id limit 1 offset 9999) is null,
-	(select count(*) from `shop`.idempotency_claim c where c.subscriber_id = s.id), 10000),
-	concat(s.oldest), concat(s.newest), coalesce(u.events, 0), concat(u.oldest)
+	select s.id, 0, concat(s.oldest), concat(s.newest), coalesce(u.events, 0), concat(u.oldest)
 	from subscriber s left join unpublished u on u.subscriber_id = s.id order by s.id;
+
+-- queries.Statements.allClaims
+select 1 from `shop`.idempotency_claim;
+
+-- queries.Statements.claimRange
+select 1 from `shop`.idempotency_claim force index (idempotency_claim_age)
+	where subscriber_id = $1 and claimed_at >= cast($2 as datetime(6))
+	and claimed_at < cast($3 as datetime(6)) + interval 1 microsecond;
+
+-- queries.Statements.countRange
+select $4, count(*) from (select 1 from `shop`.idempotency_claim force index (idempotency_claim_age)
+	where subscriber_id = $1 and claimed_at >= cast($2 as datetime(6))
+	and claimed_at < cast($3 as datetime(6)) + interval 1 microsecond limit 1000) few;
+
+-- queries.Statements.timeSample
+select $4, timestampdiff(microsecond, cast($2 as datetime(6)), (
+	select claimed_at from `shop`.idempotency_claim force index (idempotency_claim_age)
+	where subscriber_id = $1 and claimed_at >= cast($2 as datetime(6))
+	and claimed_at < cast($3 as datetime(6)) + interval 1 microsecond order by claimed_at limit 1 offset 70
+	));
 
 -- queries.Statements.oldest
 select concat(max(claimed_at)) from (
