@@ -39,6 +39,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"PurgeStarvesNoHandler":        testPurgeStarvesNoHandler,
 		"PurgeStarvesNoShard":          testPurgeStarvesNoShard,
 		"WaitingPurgeKeepsItsCutoff":   testWaitingPurgeKeepsItsCutoff,
+		"LongestRetentionKeepsClaims":  testLongestRetentionKeepsClaims,
 		"WrongTotalsHideNoParkedEvent": testWrongTotalsHideNoParkedEvent,
 	}))
 	drivers.Only("PostgreSQL MySQL").Run(t, simulated(dbtest.Scenarios{

@@ -1,6 +1,7 @@
 package backgroundtest
 
 import (
+	"math"
 	"testing"
 	"time"
 
@@ -85,4 +86,16 @@ func testWaitingPurgeKeepsItsCutoff(t *testing.T, d dbtest.Driver) {
 
 	require.NoError(t, err)
 	require.EqualValues(t, 1, deleted)
+}
+
+func testLongestRetentionKeepsClaims(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	db.addClaims("shipping", "orders", 1, day)
+	ctx := background.WithQueue(t.Context())
+	<-time.After(time.Second)
+
+	deleted, err := db.Purge(ctx, "shipping", math.MaxInt64)
+
+	require.NoError(t, err)
+	require.Zero(t, deleted)
 }

@@ -35,8 +35,9 @@ func (q *Queries) inBatches(
 		)
 		err := q.tables.Write(ctx, func(conn tables.Conn) error {
 			// The retention job has only found it safe to delete the claims that were old enough
-			// when it asked, and not those that have aged while it was waiting for its turn.
-			minAge := olderThan + background.QueuedFor(ctx)
+			// when it asked, and not those that have aged while it was waiting for its turn. The
+			// sum overflows if the retention period is the longest possible duration.
+			minAge := max(olderThan, olderThan+background.QueuedFor(ctx))
 
 			var err error
 			to, found, err = q.nextBatchEnd(ctx, conn, subscriberID, from, minAge)
