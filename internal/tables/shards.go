@@ -8,6 +8,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
 const (
@@ -41,6 +45,36 @@ func (t *Tables) EachShard(ctx context.Context, do func(shard *Tables) error) er
 		errs = errors.Join(errs, err)
 	}
 	return errs
+}
+
+// EachShardQueued is like [Tables.EachShard] for work whose statements all go through
+// [Tables.Purges]. For the retention job, it calls do concurrently, so that a blocked shard doesn't
+// keep the others out of the queue. Together, they still use one connection.
+func (t *Tables) EachShardQueued(ctx context.Context, do func(shard *Tables) error) error {
+	if !t.hasShards() || !background.IsQueued(ctx) {
+		return t.EachShard(ctx, do)
+	}
+	keyspace := t.Sharding.Keyspace
+
+	var names []string
+	err := t.Purges.Do(ctx, func(ctx context.Context) (err error) {
+		names, err = t.listShards(ctx, keyspace)
+		return err
+	})
+	if err != nil {
+		return WrapError("list the shards of "+keyspace, err)
+	}
+
+	errs := make([]error, len(names))
+	var wg sync.WaitGroup
+	for i, name := range names {
+		wg.Go(func() {
+			errs[i] = fault.Guard(func() error { return do(t.withTarget(name)) })
+		})
+	}
+	wg.Wait()
+
+	return errors.Join(errs...)
 }
 
 // WriteAllShards runs an UPDATE or DELETE on all shards at once. It does so without a transaction,

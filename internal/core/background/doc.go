@@ -8,5 +8,5 @@
 // their purges on one connection.
 //
 // Both belong to a database rather than to a job. All the middlewares on a store therefore share
-// them, and no shard waits for another.
+// them, and no database waits for another. A Vitess keyspace counts as one database.
 package background

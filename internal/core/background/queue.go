@@ -41,6 +41,11 @@ func WithQueue(ctx context.Context) context.Context {
 	return context.WithValue(ctx, queuedKey{}, time.Now())
 }
 
+// IsQueued reports whether ctx comes from [WithQueue].
+func IsQueued(ctx context.Context) bool {
+	return ctx.Value(queuedKey{}) != nil
+}
+
 // QueuedFor returns the time since ctx was returned by [WithQueue], or 0 for any other context.
 func QueuedFor(ctx context.Context) time.Duration {
 	queuedAt, ok := ctx.Value(queuedKey{}).(time.Time)
@@ -65,7 +70,7 @@ func (q *Queue) Do(ctx context.Context, step func(ctx context.Context) error) er
 // Repeat calls step until it's done or fails. It only takes turns if ctx comes from [WithQueue], so
 // an operator's own calls neither wait nor get interrupted.
 func (q *Queue) Repeat(ctx context.Context, step Step) error {
-	if ctx.Value(queuedKey{}) == nil {
+	if !IsQueued(ctx) {
 		return repeat(ctx, step)
 	}
 

@@ -161,6 +161,10 @@ func (r *Retention) wasActiveInMiddleThird(ctx context.Context, subscriberID str
 		middle    = 1
 	)
 
+	// A shard that doesn't answer must leave time to purge the others.
+	ctx, cancel := context.WithTimeout(ctx, limits.BackgroundTimeout/2)
+	defer cancel()
+
 	// Retries of parked events create claims even while the broker is down, so those claims prove
 	// nothing.
 	if r.MayPark(ctx, subscriberID) {

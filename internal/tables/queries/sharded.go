@@ -3,6 +3,8 @@ package queries
 import (
 	"context"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -101,9 +103,14 @@ func (s Sharded) Activity(ctx context.Context, subscriberID string, period time.
 		return nil, nil
 	}
 
+	var mu sync.Mutex
 	sums := make([]int64, parts)
-	err := s.eachShard(ctx, func(shard *Queries) error {
-		counts, err := shard.Activity(ctx, subscriberID, period, parts)
+	err := s.tables.EachShardQueued(ctx, func(shard *tables.Tables) error {
+		counts, err := s.on(shard).Activity(ctx, subscriberID, period, parts)
+
+		mu.Lock()
+		defer mu.Unlock()
+
 		for i, count := range counts {
 			sums[i] += count
 		}
@@ -114,13 +121,13 @@ func (s Sharded) Activity(ctx context.Context, subscriberID string, period time.
 
 // Purge implements [idempotency.Operator].
 func (s Sharded) Purge(ctx context.Context, subscriberID string, olderThan time.Duration) (int64, error) {
-	var total int64
-	err := s.eachShard(ctx, func(shard *Queries) error {
-		deleted, err := shard.Purge(ctx, subscriberID, olderThan)
-		total += deleted
+	var total atomic.Int64
+	err := s.tables.EachShardQueued(ctx, func(shard *tables.Tables) error {
+		deleted, err := s.on(shard).Purge(ctx, subscriberID, olderThan)
+		total.Add(deleted)
 		return err
 	})
-	return total, err
+	return total.Load(), err
 }
 
 // eachShard calls do with the queries for each shard in turn. Tables without a shard key count as a
@@ -131,12 +138,17 @@ func (q *Queries) eachShard(ctx context.Context, do func(shard *Queries) error) 
 	}
 
 	return q.tables.EachShard(ctx, func(shard *tables.Tables) error {
-		return do(&Queries{
-			Statements: q.Statements,
-			tables:     shard,
-			claims:     q.claims,
-			failures:   q.failures.On(shard),
-			audit:      q.audit.On(shard),
-		})
+		return do(q.on(shard))
 	})
+}
+
+// on returns the queries for one shard.
+func (q *Queries) on(shard *tables.Tables) *Queries {
+	return &Queries{
+		Statements: q.Statements,
+		tables:     shard,
+		claims:     q.claims,
+		failures:   q.failures.On(shard),
+		audit:      q.audit.On(shard),
+	}
 }
