@@ -140,15 +140,22 @@ func (c conn) BeginTx(ctx context.Context, options driver.TxOptions) (driver.Tx,
 }
 
 func (c conn) ExecContext(ctx context.Context, text string, args []driver.NamedValue) (driver.Result, error) {
-	if !wait.Sleep(ctx, c.db.note(fmt.Sprint(text, args))) {
+	if !c.delay(ctx, text, args) {
 		return nil, ctx.Err()
 	}
 	return c.Conn.(driver.ExecerContext).ExecContext(ctx, text, args)
 }
 
 func (c conn) QueryContext(ctx context.Context, text string, args []driver.NamedValue) (driver.Rows, error) {
-	if !wait.Sleep(ctx, c.db.note(fmt.Sprint(text, args))) {
+	if !c.delay(ctx, text, args) {
 		return nil, ctx.Err()
 	}
 	return c.Conn.(driver.QueryerContext).QueryContext(ctx, text, args)
+}
+
+// delay holds a statement back, and reports whether it may still run. It avoids timers that are due
+// at once, because concurrent ones can crash the race detector under a simulated clock.
+func (c conn) delay(ctx context.Context, text string, args []driver.NamedValue) bool {
+	delay := c.db.note(fmt.Sprint(text, args))
+	return delay == 0 || wait.Sleep(ctx, delay)
 }

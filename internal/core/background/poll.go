@@ -55,5 +55,8 @@ func (p *Poll) Delay() time.Duration {
 	}
 
 	// The wall clock may have been set back.
-	return min(time.Until(p.roundEnd), p.interval)
+	delay := min(time.Until(p.roundEnd), p.interval)
+
+	// Concurrent timers that are due at once can crash the race detector under package synctest.
+	return max(delay, time.Nanosecond)
 }

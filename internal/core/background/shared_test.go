@@ -65,5 +65,8 @@ func TestShared(t *testing.T) {
 		_, _ = background.NewShared[int, string]().Get(background.WithPoll(t.Context(), poll), 0, current)
 
 		require.Equal(t, 40*time.Second, poll.Delay())
+
+		<-time.After(time.Minute)
+		require.Positive(t, poll.Delay())
 	})
 }
