@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -66,11 +67,13 @@ func BenchmarkOutboxLoad(b *testing.B) {
 				// The first events open connections, and show each instance that the traffic is steady.
 				s.send(b, randomTimes(max(rate/2, min(5*rate, 100)), rate))
 				before := s.statements.Load()
+				s.batches.Store(0)
 
 				waits, took := s.send(b, randomTimes(rate**turns, rate))
 
 				b.ReportMetric(float64(len(waits))/took.Seconds(), "msgs/s")
 				b.ReportMetric(float64(s.statements.Load()-before)/float64(len(waits)), "statements/msg")
+				b.ReportMetric(float64(len(waits))/float64(s.batches.Load()), "msgs/batch")
 				b.ReportMetric(waits[len(waits)/2].Seconds()*1000, "wait-ms")
 			})
 		})
@@ -102,6 +105,8 @@ type outboxService struct {
 	events    int
 	// statements counts those of the forwarders, which have pools of their own.
 	statements atomic.Int64
+	// batches counts the statements that delete forwarded messages.
+	batches atomic.Int64
 
 	mu sync.Mutex
 	// ended has the end of the handler for each message that has not arrived.
@@ -179,8 +184,11 @@ func (s *outboxService) arrive(_ string, messages ...*message.Message) error {
 }
 
 // TraceQueryStart implements [pgx.QueryTracer].
-func (s *outboxService) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceQueryStartData) context.Context {
+func (s *outboxService) TraceQueryStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
 	s.statements.Add(1)
+	if strings.Contains(data.SQL, "delete from") {
+		s.batches.Add(1)
+	}
 	return ctx
 }
 

@@ -2,7 +2,8 @@ package bench
 
 import (
 	"context"
-	"syscall"
+	"crypto/sha256"
+	"fmt"
 	"testing"
 	"time"
 
@@ -19,9 +20,7 @@ func BenchmarkSizing(b *testing.B) {
 		return n
 	}
 	used := func() (cpu time.Duration, wal float64) {
-		var usage syscall.Rusage
-		require.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
-		return time.Duration(usage.Utime.Nano() + usage.Stime.Nano()), query("select pg_current_wal_lsn() - '0/0'")
+		return processCPU(b), query("select pg_current_wal_lsn() - '0/0'")
 	}
 	load.take(10 * mostAtOnce)
 	events := float64(2000 * *turns)
@@ -35,6 +34,74 @@ func BenchmarkSizing(b *testing.B) {
 	b.ReportMetric(float64(cpu-cpuBefore)/events, "service-ns/op")
 	b.ReportMetric((wal-walBefore)/events, "wal-B/op")
 	b.ReportMetric(query("select pg_total_relation_size('"+claims+"') / count(*) from "+claims), "claim-B/op")
+}
+
+// How much space does a claim take on PostgreSQL once retention has replaced all claims several
+// times? The table is vacuumed whenever a fifth of its rows are dead, as autovacuum does by default.
+// A long transaction elsewhere on the server inflates the result.
+func BenchmarkSizingSteadyState(b *testing.B) {
+	const claims, vacuumsPerPeriod, periods = 50_000, 5, 6
+	const expiring = claims / vacuumsPerPeriod
+
+	db := openPgxBackend(b)
+	bytesPerClaim := func() float64 {
+		return float64(db.number(b, "select pg_total_relation_size('idempotency_claim')")) / claims
+	}
+
+	db.addClaims(b, claims)
+	b.ReportMetric(bytesPerClaim(), "new-B/claim")
+
+	for range periods * vacuumsPerPeriod {
+		db.addClaims(b, expiring)
+		db.exec(b, fmt.Sprintf(`delete from idempotency_claim where ctid = any(array(
+			select ctid from idempotency_claim where subscriber_id = 'shipping' order by claimed_at limit %d))`, expiring))
+		db.exec(b, "vacuum idempotency_claim")
+	}
+
+	require.Equal(b, claims, db.number(b, "select count(*) from idempotency_claim"))
+	b.ReportMetric(bytesPerClaim(), "steady-B/claim")
+}
+
+// How much WAL do full-page writes add to an event of [BenchmarkProduction]? PostgreSQL logs a whole
+// page the first time it changes after a checkpoint, and in a large table, nearly every random event
+// ID lands on a different index page.
+func BenchmarkSizingCheckpoint(b *testing.B) {
+	const claims, events = 500_000, 300
+
+	db := openPgxBackend(b)
+	db.addClaims(b, claims)
+	db.exec(b, "vacuum analyze idempotency_claim")
+	service := startProduction(b, db, 1)
+	load := service.contender(b, "library", 8)
+
+	db.exec(b, "checkpoint")
+	load.take(events)
+	b.ReportMetric(service.turns[0]["wal-B"], "after-checkpoint-wal-B/op")
+
+	// These claims change almost every page of the primary key.
+	db.addClaims(b, claims/10)
+	load.take(events)
+	b.ReportMetric(service.turns[1]["wal-B"], "later-wal-B/op")
+}
+
+// How much of an event's CPU time goes into the SHA-256 of its payload? A CPU with SHA instructions
+// is several times faster at this.
+func BenchmarkSizingSHA256(b *testing.B) {
+	const hashes = 50_000
+
+	before := processCPU(b)
+	for range hashes {
+		sha256.Sum256(payload)
+	}
+	b.ReportMetric(float64(processCPU(b)-before)/hashes, "ns/op")
+}
+
+// addClaims inserts claims with random event IDs. Each gets its own time, as a real claim does,
+// because an index stores equal values more compactly.
+func (db *backend) addClaims(b *testing.B, n int) {
+	b.Helper()
+	db.exec(b, fmt.Sprintf(`insert into idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
+		select 'shipping', gen_random_uuid(), 'orders', sha256(''), clock_timestamp() from generate_series(1, %d)`, n))
 }
 
 // random replaces event IDs by random ones.
