@@ -162,16 +162,16 @@ func openMariaDBBackend(b *testing.B) *backend {
 	connector, err := mysql.NewConnector(config)
 	require.NoError(b, err)
 
-	db.useSQLStore(b, sql.OpenDB(connector), sqlstore.MySQL())
+	db.useSQLStore(b, sql.OpenDB(connector), sqlstore.MySQL(), sqlstore.WithIsolation(sql.LevelReadCommitted))
 	return db
 }
 
-func (db *backend) useSQLStore(b *testing.B, pool *sql.DB, dialect sqlstore.Dialect) {
+func (db *backend) useSQLStore(b *testing.B, pool *sql.DB, dialect sqlstore.Dialect, opts ...sqlstore.Option) {
 	b.Helper()
 	pool.SetMaxOpenConns(backendConns)
 	pool.SetMaxIdleConns(backendConns)
 	b.Cleanup(func() { require.NoError(b, pool.Close()) })
-	store, err := sqlstore.Open(b.Context(), pool, dialect)
+	store, err := sqlstore.Open(b.Context(), pool, dialect, opts...)
 	require.NoError(b, err)
 
 	db.store = store
