@@ -8,6 +8,7 @@ import (
 	"math"
 	"strings"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/jackc/pgx/v5"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -83,8 +84,8 @@ func (p postgreSQL) tableName() string {
 
 // pgLocationColumns selects a [location]. It identifies the server by its start time in
 // microseconds, because copies of a server share their system identifier, and some providers hide
-// it.
-const pgLocationColumns = `(extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text`
+// it. Unlike EXTRACT, date_part doesn't use the slow NUMERIC type.
+const pgLocationColumns = `(date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text`
 
 // pgInsertQuery stores messages and returns their location. $1 is the outbox's database and $2 its
 // table.
@@ -95,8 +96,8 @@ const pgLocationColumns = `(extract(epoch from pg_postmaster_start_time()) * 100
 //
 // The columns are those of watermill-sql's table. The whole message goes in payload, metadata is
 // used for the lease, and uuid and transaction_id go into the stamp of the [rowID].
-const pgInsertQuery = `insert into {table} (uuid, payload, metadata, transaction_id)
-	select gen_random_uuid(), payload, '{}', pg_current_xact_id() from (values %s) message (payload)
+const pgInsertQuery = `insert into %s (uuid, payload, metadata, transaction_id)
+	select uuid, payload, '{}', pg_current_xact_id() from (values %s) message (uuid, payload)
 	where (select case when current_database() = $1::text then true
 		else pg_sequence_last_value(pg_get_serial_sequence($2, 'offset')::regclass) is not null end)
 	returning ` + pgLocationColumns
@@ -123,19 +124,20 @@ func (p postgreSQL) insert(ctx context.Context, tx any, envelopes [][]byte) (loc
 	return loc, err
 }
 
-// buildInsert returns pgInsertQuery with a row for each envelope, along with its arguments.
+// buildInsert returns pgInsertQuery with a row for each envelope, along with its arguments. It runs
+// for every Publish, so it avoids the regular expression in [postgreSQL.expand], and generates the
+// UUIDs itself, which is much cheaper than the server's gen_random_uuid.
 func (p postgreSQL) buildInsert(envelopes [][]byte) (string, []any) {
-	args := make([]any, 0, 2+len(envelopes))
+	args := make([]any, 0, 2+2*len(envelopes))
 	args = append(args, p.database, p.table)
 
 	rows := make([]string, len(envelopes))
 	for i, envelope := range envelopes {
-		args = append(args, envelope)
-		rows[i] = fmt.Sprintf("($%d::%s)", len(args), p.payloadType)
+		args = append(args, watermill.NewUUID(), envelope)
+		rows[i] = fmt.Sprintf("($%d::uuid, $%d::%s)", len(args)-1, len(args), p.payloadType)
 	}
 
-	query := fmt.Sprintf(pgInsertQuery, strings.Join(rows, ", "))
-	return p.expand(query), args
+	return fmt.Sprintf(pgInsertQuery, p.table, strings.Join(rows, ", ")), args
 }
 
 func (postgreSQL) locate(ctx context.Context, q querier) (location, error) {

@@ -126,14 +126,14 @@ select coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offs
 select coalesce((select "offset" from shop.idempotency_outbox order by "offset" desc limit 1), 0);
 
 -- New
-select (extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
+select (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
 
 -- New
 insert into shop.idempotency_outbox (uuid, payload, metadata, transaction_id)
-	select gen_random_uuid(), payload, '{}', pg_current_xact_id() from (values ($3::bytea)) message (payload)
+	select uuid, payload, '{}', pg_current_xact_id() from (values ($3::uuid, $4::bytea)) message (uuid, payload)
 	where (select case when current_database() = $1::text then true
 	else pg_sequence_last_value(pg_get_serial_sequence($2, 'offset')::regclass) is not null end)
-	returning (extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
+	returning (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
 
 -- New
 explain select from shop.idempotency_outbox where "offset" >= cast($1 as bigint) order by "offset" limit 1 for update;
