@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
@@ -33,6 +34,9 @@ type mySQL struct {
 	// maxStatementBytes is the length of the longest statement that the server accepts. A longer
 	// one makes it close the connection.
 	maxStatementBytes int
+
+	// storeLocations maps a handlertx.StoreID to its [storeLocation].
+	storeLocations *sync.Map
 }
 
 func openMySQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
@@ -61,7 +65,7 @@ func inspectMySQL(ctx context.Context, db *sql.DB, cfg config) (m mySQL, isMigra
 	if err != nil {
 		return mySQL{}, false, err
 	}
-	m = mySQL{schema: schema, table: schema + cfg.migrationSet.Table}
+	m = mySQL{schema: schema, table: schema + cfg.migrationSet.Table, storeLocations: new(sync.Map)}
 
 	// The query returns a row only once the migration's last statement has filled the lease table.
 	// The subtraction leaves room in the packet for the command byte.
@@ -96,9 +100,7 @@ func (m mySQL) insert(ctx context.Context, tx any, envelopes [][]byte) (location
 		return location{}, err
 	}
 
-	// Finding the location takes a second statement. MySQL has no RETURNING, and a condition in the
-	// INSERT could be false when a replica replays it.
-	return m.locate(ctx, sqlTx)
+	return m.locateInsert(ctx, sqlTx)
 }
 
 func asMySQLTx(tx any) (*sql.Tx, error) {
@@ -138,15 +140,6 @@ func (m mySQL) insertRows(ctx context.Context, tx *sql.Tx, envelopes [][]byte, e
 	}
 
 	return execute(ctx, tx, query)
-}
-
-func (mySQL) locate(ctx context.Context, q querier) (location, error) {
-	var host, port, serverID string
-	err := q.QueryRowContext(ctx, "select @@hostname, @@port, @@server_id limit 1").Scan(&host, &port, &serverID)
-	if err != nil {
-		return location{}, err
-	}
-	return location{server: host + ":" + port + "/" + serverID}, nil
 }
 
 // checkPrivileges tries out the statements that forwarding needs, because the server checks some

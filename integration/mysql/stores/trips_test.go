@@ -1,10 +1,17 @@
 package stores
 
 import (
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"slices"
 	"testing"
 
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/pooltest"
 )
 
@@ -33,4 +40,27 @@ func TestRoundTripsOfARouter(t *testing.T) {
 			require.Equal(t, want, trips)
 		})
 	}
+}
+
+func TestPublishTakesOneRoundTrip(t *testing.T) {
+	t.Parallel()
+	var w wire
+	b := w.open(t, "", 4)
+	t.Cleanup(func() { require.NoError(t, b.DB().Close()) })
+	box := outboxtest.Open(t, b.Pool)
+
+	var trips []int64
+	deliver := dbtest.Subject{Backend: b}.Subscribe(t, func(ctx context.Context, _ *sql.DB) error {
+		before := w.requests.Load()
+		err := box.Publish("labels", message.NewMessageWithContext(ctx, "", nil))
+		trips = append(trips, w.requests.Load()-before)
+		return err
+	})
+
+	for range 5 {
+		require.NoError(t, deliver(rand.Text()))
+	}
+
+	require.EqualValues(t, 2, trips[0], "the first event looks up its server")
+	require.EqualValues(t, 1, slices.Min(trips))
 }

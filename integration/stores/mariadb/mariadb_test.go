@@ -4,12 +4,14 @@ package mariadb
 
 import (
 	"context"
+	"database/sql"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -53,6 +55,32 @@ func TestMySQLOutboxLogsATransactionOfAnotherServer(t *testing.T) {
 	log := logtest.Default()
 
 	outboxtest.Publish(t, other, box, "1")
+
+	log.Await(t, "start a Publisher on that database", config.DBName)
+}
+
+func TestMySQLOutboxLogsAStoreOnAnotherServer(t *testing.T) {
+	t.Parallel()
+	config := dbtest.MySQLConfig(t, "")
+	own := dbtest.OpenDB(t, "mysql", config.FormatDSN(), 4)
+	box := outboxtest.Open(t, own)
+	other := dbtest.OpenDB(t, "mysql", startServer(t), 4)
+	outboxtest.Open(t, other, outbox.WithSchema(config.DBName))
+	log := logtest.Default()
+
+	// The first store's location must not be taken for the second's.
+	for _, db := range []*sql.DB{own, other} {
+		store, err := sqlstore.Open(t.Context(), db, sqlstore.MySQL())
+		require.NoError(t, err)
+		idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping"))
+		require.NoError(t, err)
+		handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+			return nil, box.Publish("labels", message.NewMessageWithContext(msg.Context(), "label", nil))
+		})
+
+		_, err = handle(message.NewMessage("order", nil))
+		require.NoError(t, err)
+	}
 
 	log.Await(t, "start a Publisher on that database", config.DBName)
 }

@@ -37,7 +37,7 @@ type statement struct {
 // Run runs one of the handler's statements by calling execute, unless the statement isn't safe to
 // run in the event's transaction. It uses text and args only to work out what the statement does.
 func (e *EventTx) Run(ctx context.Context, from Source, text string, args []any, execute ExecuteFunc) error {
-	markJoined(ctx)
+	e.markJoined(ctx)
 
 	err := e.guard(ctx, from, func() error {
 		stmt := statement{source: from, text: text, args: args, effects: e.effectsOfLocked(text)}

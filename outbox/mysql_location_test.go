@@ -1,0 +1,46 @@
+package outbox
+
+import (
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/goldentest"
+)
+
+func TestStoreLocationFollowsAFailover(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		server := goldentest.NewServer(t, "mysql")
+		tx, err := server.DB.BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, tx.Rollback()) }()
+
+		// Even a refused statement marks the context as having reached an event's transaction.
+		ctx, _ := handlertx.WatchJoining(t.Context())
+		event := &handlertx.EventTx{Session: handlertx.EndedSession(handlertx.ErrRefused)}
+		require.Error(t, event.Run(ctx, handlertx.Source{}, "", nil, nil))
+
+		m := mySQL{storeLocations: new(sync.Map)}
+		locateOn := func(host string) string {
+			server.Answer(goldentest.Answers{"select @@hostname": {host, "3306", "1"}})
+			loc, err := m.locateInsert(ctx, tx)
+			require.NoError(t, err)
+			return loc.server
+		}
+
+		require.Equal(t, "a:3306/1", locateOn("a"))
+		require.Equal(t, "a:3306/1", locateOn("b"))
+
+		<-time.After(storeLocationLifetime)
+		require.Equal(t, "b:3306/1", locateOn("b"))
+
+		_, err = m.locate(ctx, tx)
+		require.NoError(t, err)
+		require.Equal(t, "c:3306/1", locateOn("c"))
+	})
+}
