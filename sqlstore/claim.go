@@ -132,6 +132,11 @@ func (t *tx) beginSequentially(ctx context.Context, c idempotency.Claim) error {
 	if err := t.prepareSession(ctx); err != nil {
 		return err
 	}
+
+	if t.store.parts.Claims.CanInsertAndSelect(t.Level) {
+		// insertClaim has already checked the gate.
+		return nil
+	}
 	return t.checkGate(ctx)
 }
 
@@ -161,7 +166,7 @@ func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (probablyW
 
 	// Some drivers would keep waiting for a lock after ctx is canceled.
 	stopInterrupt := drivers.Interrupt(ctx, t.conn.Conn)
-	t.claimed, err = t.store.parts.Claims.Insert(ctx, t.conn, c, t.Level)
+	t.claimed, err = t.insertClaim(ctx, c)
 	wasInterrupted := !stopInterrupt()
 	if wasInterrupted {
 		return false, ctx.Err()
@@ -171,6 +176,22 @@ func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (probablyW
 	}
 
 	return t.store.claimLockWaits.observe(time.Since(start)), nil
+}
+
+// insertClaim sends BEGIN and the insert, along with the query for the claim's gate if that can
+// share their round trip.
+func (t *tx) insertClaim(ctx context.Context, c idempotency.Claim) (claims.Claimed, error) {
+	gate := t.store.parts.Parked.GateFrom(ctx)
+	if gate == nil || !t.store.parts.Claims.CanInsertAndSelect(t.Level) {
+		return t.store.parts.Claims.Insert(ctx, t.conn, c, t.Level)
+	}
+
+	query, args, dest := t.store.parts.Parked.GateQuery(gate, c.EventID)
+	bound := tables.BoundSQL(tables.Bind(query, args...))
+
+	claimed, err := t.store.parts.Claims.InsertAndSelect(ctx, t.conn, c, bound, dest)
+	gate.IsChecked = err == nil
+	return claimed, err
 }
 
 // prepareSession applies the store's session settings if the connection doesn't have them yet.

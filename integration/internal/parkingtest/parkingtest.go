@@ -29,6 +29,10 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"TableOfPgxpool":       testTableOfPgxpool,
 		"GateTakesNoRoundTrip": testGateTakesNoRoundTrip,
 	})
+	drivers.Only("MySQL-multi").Run(t, dbtest.Scenarios{
+		"TableAtReadCommitted": testTableAtReadCommitted,
+		"GateAtNamedLevels":    testGateAtNamedLevels,
+	})
 	drivers.Only("MySQL-default").Run(t, dbtest.Scenarios{
 		"MySQLGateWaitsOnceForATakenConnection": testMySQLGateWaitsOnceForATakenConnection,
 		"MySQLCannotParkMoreThanAPacket":        testMySQLCannotParkMoreThanAPacket,

@@ -129,8 +129,12 @@ func testGateTakesNoRoundTrip(t *testing.T, _ dbtest.Driver) {
 }
 
 func testGateBesideHandlers(t *testing.T, d dbtest.Driver) {
-	s := d.Open(t)
-	y := newYard(t, s.Store, "shipping")
+	checkGateBesideHandlers(t, d.Open(t).Store)
+}
+
+func checkGateBesideHandlers(t *testing.T, s idempotency.Store) {
+	t.Helper()
+	y := newYard(t, s, "shipping")
 	holder, _, err := s.Claim(y.ctx, idempotency.Claim{Key: idempotency.Key{SubscriberID: y.name, EventID: "a2"}})
 	y.NoError(err)
 	y.NoError(y.Migrate(y.ctx), "a running handler does not hold up the migration")

@@ -107,11 +107,7 @@ func (mySQL) statements(fill tables.Filler) Statements {
 func (d mySQL) beginWithClaim(
 	ctx context.Context, conn tables.Conn, query string, args []any, level sql.IsolationLevel,
 ) (Claimed, error) {
-	if level != sql.LevelDefault {
-		query = d.HideSet("set transaction" + isolationClause(level) + ";\n" + query)
-	}
-
-	result, err := execMySQLClaim(ctx, conn, query, args)
+	result, err := execMySQLClaim(ctx, conn, d.atLevel(level, query), args)
 	if err != nil {
 		return Claimed{}, err
 	}
@@ -119,6 +115,14 @@ func (d mySQL) beginWithClaim(
 	claimed := result.claimed()
 	claimed.IsNewSession = result.sessionNeedsSetup
 	return claimed, nil
+}
+
+// atLevel sets the isolation level of the transaction that query begins.
+func (d mySQL) atLevel(level sql.IsolationLevel, query string) string {
+	if level == sql.LevelDefault {
+		return query
+	}
+	return d.HideSet("set transaction" + isolationClause(level) + ";\n" + query)
 }
 
 // mySQLClaimResult is what [Statements.Claim] reports on MySQL and Vitess.

@@ -42,6 +42,9 @@ type sessionQuery func(conn tables.Conn, session *sessionState) error
 // A plain read in the event's transaction would fix the handler's snapshot before the handler has
 // started, so the gate runs on a second connection. If that fails, it falls back to a locking read
 // in the transaction. That's the last resort, because the locks make parking wait for the handler.
+//
+// Read Committed has no such snapshot, so there the store sends [Table.GateQuery] with the claim
+// instead, if it can.
 func (t *Table) checkGateOnMySQL(ctx context.Context, conn tables.Conn, gate *parked.Gate, eventID string) error {
 	query, args, dest := t.GateQuery(gate, eventID)
 
