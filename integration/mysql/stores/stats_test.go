@@ -144,6 +144,11 @@ func insertClaims(t *testing.T, m *costtest.Meter, age string, counts ...int) {
 			select `+values+` from (select a.i * 200 + b.i as i from n a, n b) numbers where i < %d order by i`,
 			handler, age, count))
 	}
+
+	// The meter turns off automatic statistics. With those of an empty table, MariaDB may read every
+	// claim just to list the handlers. Sampling all pages makes the statistics the same in each run.
+	m.Exec(t, "alter table {schema}.idempotency_claim stats_sample_pages = 10000")
+	m.Exec(t, "analyze table {schema}.idempotency_claim")
 }
 
 // readStatsCheaply fails the test if Stats reads over 1,000 index entries for each handler.
