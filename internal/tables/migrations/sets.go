@@ -13,7 +13,7 @@ import (
 // claimTable is the store's main table.
 const claimTable = "idempotency_claim"
 
-//go:embed store parking outbox
+//go:embed store parking outbox delayed
 var stepFiles embed.FS
 
 // Set is a group of tables that are migrated together and share a version number.
@@ -85,6 +85,22 @@ func NamedOutbox(name string) (Set, error) {
 		set.Table = "idempotency_" + name + "_outbox"
 	}
 	return set, nil
+}
+
+// DelayedSuffix turns the name of an outbox's table into the name of the table for its delayed
+// messages. The result can't belong to another outbox, since all of their names end in "outbox".
+const DelayedSuffix = "_delayed"
+
+// Delayed returns the set for the delayed messages of the outbox s. It's separate from the outbox's
+// own set, so that services that don't delay messages need no migration.
+func (s Set) Delayed() Set {
+	return Set{
+		Files:      stepFiles,
+		Name:       "delayed",
+		Table:      s.Table + DelayedSuffix,
+		minVersion: 1,
+		probeQuery: "select count(*) from {table} where id = 0 limit 1",
+	}
 }
 
 // Probe returns a query that yields a row if the set's tables exist. It works for parking on MySQL
