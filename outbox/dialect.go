@@ -17,6 +17,9 @@ type dialect interface {
 	// tableName returns the schema-qualified name of the outbox table.
 	tableName() string
 
+	// openDelayed finds the table for [WithDelays].
+	openDelayed(ctx context.Context, db *sql.DB, cfg config) (delayedTable, error)
+
 	// insert stores encoded messages in the caller's transaction and returns that transaction's
 	// location.
 	insert(ctx context.Context, tx any, envelopes [][]byte) (location, error)

@@ -29,7 +29,7 @@
 // Every committed message is published at least once. Duplicates keep the same UUID, so a protected
 // consumer skips them. By default, messages are forwarded one at a time and in order, which means
 // that a message the broker rejects blocks all later ones. Use [WithKey] to forward unrelated
-// messages concurrently.
+// messages concurrently, and [WithDelays] to publish messages at a later time.
 //
 // The outbox works on PostgreSQL, MySQL, MariaDB and SQLite. It must be in the same database as the
 // middleware's store, which must come from package postgres or sqlstore. See the [outbox guide] for

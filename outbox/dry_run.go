@@ -3,7 +3,9 @@ package outbox
 import (
 	"context"
 	"database/sql"
+	"time"
 
+	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
@@ -46,6 +48,46 @@ func (s *sqlite) dryRun(ctx context.Context, o *Outbox) error {
 		}
 		return s.checkWritable(ctx, conn)
 	})
+}
+
+func (postgreSQLDelayed) dryRun(ctx context.Context, o *Outbox) error {
+	return o.delayAndRollBack(ctx)
+}
+
+func (mySQLDelayed) dryRun(ctx context.Context, o *Outbox) error {
+	return o.delayAndRollBack(ctx)
+}
+
+// dryRun only reads, since [sqlite.dryRun] has already shown that the database is writable.
+func (d sqliteDelayed) dryRun(ctx context.Context, _ *Outbox) error {
+	return d.outbox.inReadTx(ctx, func(conn *sql.Conn) error {
+		_, err := d.list(ctx, conn, 1)
+		return err
+	})
+}
+
+// delayAndRollBack tries out the statements for delayed messages in a transaction that it then
+// rolls back.
+func (o *Outbox) delayAndRollBack(ctx context.Context) error {
+	tx, err := o.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
+	if err != nil {
+		return err
+	}
+	defer func() { _ = tx.Rollback() }()
+
+	msg := message.NewMessageWithContext(InTx(ctx, tx), "", nil)
+	delay.Message(msg, delay.For(time.Hour))
+	if err := o.Publish(dryRunTopic, msg); err != nil {
+		return err
+	}
+
+	if _, err := o.delayed.list(ctx, tx, 1); err != nil {
+		return err
+	}
+
+	// No message has this ID, so nothing is moved.
+	_, err = o.delayed.move(ctx, tx, []int64{0})
+	return err
 }
 
 // dryRunOnPostgreSQL checks the table's sequence as well as the role's privileges. Only on

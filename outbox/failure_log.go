@@ -25,6 +25,8 @@ const (
 const (
 	databaseFailureText = "outbox cannot use its table; repair the database"
 
+	delayedFailureText = "outbox cannot use its table of delayed messages, so they will be late; repair the database"
+
 	sequentialFailureText = "outbox cannot publish its next message, and all its topics wait until an instance can; " +
 		"repair the broker"
 

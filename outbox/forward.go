@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"sync"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
@@ -72,6 +74,9 @@ type forwarder struct {
 	logger watermill.LoggerAdapter
 	waker  *commitWaker
 
+	// brokerDelays is what broker does with a delay.
+	brokerDelays delays.Support
+
 	databaseFailures failureTracker
 	brokerFailures   failureTracker
 
@@ -120,6 +125,7 @@ func newForwarder(
 		broker:           broker,
 		logger:           logger,
 		waker:            newCommitWaker(),
+		brokerDelays:     delays.SupportOf(broker),
 		databaseFailures: failureTracker{log: log, text: databaseFailureText},
 		brokerFailures:   failureTracker{log: log, text: brokerText},
 		publishGrace:     publishGrace,
@@ -132,11 +138,17 @@ func (f *forwarder) forward(ctx context.Context) {
 	runningForwarders.add(f)
 	defer runningForwarders.remove(f)
 
+	var scheduling sync.WaitGroup
+	if f.outbox.hasDelays() && !f.isDraining() {
+		scheduling.Go(func() { newScheduler(f).loop(ctx) })
+	}
+
 	if f.outbox.orderingKey != nil {
 		newKeyedForwarder(f).loop(ctx)
 	} else {
 		newSequentialForwarder(f).loop(ctx)
 	}
+	scheduling.Wait()
 }
 
 // peek updates tableState with a single query, which is much cheaper than a transaction. If the
@@ -194,6 +206,8 @@ func (f *forwarder) isDrained() bool {
 // publishAsync calls the broker's publisher in a new goroutine and returns a channel for the
 // result. If the publisher panics or calls runtime.Goexit, the result is an error.
 func (f *forwarder) publishAsync(topic string, msg *message.Message) <-chan error {
+	f.outbox.delayWarning.Check(f.outbox.logger, f.brokerDelays, topic, msg)
+
 	result := make(chan error, 1)
 
 	go func() {

@@ -39,6 +39,21 @@ func TestGolden(t *testing.T) {
 	}
 }
 
+func TestDelaysAreRefusedOnVitess(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"vitess", "vitess_sharded"} {
+		server := goldentest.NewServer(t, name)
+		server.Answer(goldenAnswers)
+		server.Answer(goldentest.Answers{"select @@max_allowed_packet": {1 << 20}})
+
+		migrateErr := Migrate(t.Context(), server.DB, WithDelays())
+		_, newErr := New(t.Context(), server.DB, WithDelays())
+
+		require.ErrorIs(t, migrateErr, errDelaysOnVitess)
+		require.ErrorIs(t, newErr, errDelaysOnVitess)
+	}
+}
+
 var goldenAnswers = goldentest.Answers{
 	"select version()":         {"8.4.2"},
 	"show columns":             {"", "", "", "", "", "STORED GENERATED"},

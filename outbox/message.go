@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"time"
 	"unicode/utf8"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
@@ -44,11 +46,19 @@ type entry struct {
 	size int
 }
 
-// encodeMessage validates msg and returns the envelope to store. It gives msg a UUID if it has
-// none.
-func encodeMessage(topic string, msg *message.Message) ([]byte, error) {
+// encodedMessage is a message that's ready to be stored.
+type encodedMessage struct {
+	// envelope is an [outboxes.Envelope] encoded as JSON.
+	envelope []byte
+
+	// dueAt is a whole second on this process's clock, or zero if the message isn't delayed.
+	dueAt time.Time
+}
+
+// encodeMessage validates and encodes msg. It gives msg a UUID if it has none.
+func encodeMessage(topic string, msg *message.Message, dueAt time.Time) (encodedMessage, error) {
 	if topic == "" {
-		return nil, errors.New("the topic is empty")
+		return encodedMessage{}, errors.New("the topic is empty")
 	}
 	if msg.UUID == "" {
 		msg.UUID = watermill.NewUUID()
@@ -56,7 +66,7 @@ func encodeMessage(topic string, msg *message.Message) ([]byte, error) {
 
 	// The JSON encoder would silently replace invalid bytes.
 	if !hasValidUTF8(topic, msg) {
-		return nil, fmt.Errorf("topic, UUID or metadata of message %q is not UTF-8; encode it", msg.UUID)
+		return encodedMessage{}, fmt.Errorf("topic, UUID or metadata of message %q is not UTF-8; encode it", msg.UUID)
 	}
 
 	// The message's context isn't stored, so its delay and trace are copied into the metadata.
@@ -70,7 +80,13 @@ func encodeMessage(topic string, msg *message.Message) ([]byte, error) {
 		envelope.Metadata = withTrace(msg.Context(), envelope.Metadata)
 	}
 
-	return json.Marshal(envelope)
+	// Once the outbox has served a delay, nothing downstream should apply it again.
+	if !dueAt.IsZero() {
+		delays.Remove(envelope.Metadata)
+	}
+
+	encoded, err := json.Marshal(envelope)
+	return encodedMessage{envelope: encoded, dueAt: dueAt}, err
 }
 
 // hasValidUTF8 reports whether the topic and the message's UUID and metadata are all valid UTF-8.

@@ -127,11 +127,20 @@ func (m mySQL) insertRows(ctx context.Context, tx *sql.Tx, envelopes [][]byte, e
 
 	rows := make([]string, len(envelopes))
 	for i, envelope := range envelopes {
-		encoded := base64.StdEncoding.EncodeToString(envelope)
-		rows[i] = "(utc_timestamp(6), from_base64(_binary'" + encoded + "')" + valueSuffix + ")"
+		rows[i] = "(utc_timestamp(6), " + mySQLBytes(envelope) + valueSuffix + ")"
 	}
 
 	query := m.expand("insert into {table} (created_at, envelope%s) values %s", columnSuffix, strings.Join(rows, ", "))
+	return m.runInsert(ctx, tx, query)
+}
+
+// mySQLBytes returns an SQL expression for data.
+func mySQLBytes(data []byte) string {
+	return "from_base64(_binary'" + base64.StdEncoding.EncodeToString(data) + "')"
+}
+
+// runInsert runs an INSERT, unless it's too long for the server.
+func (m mySQL) runInsert(ctx context.Context, q querier, query string) error {
 	if len(query) > m.maxStatementBytes {
 		// The payload is base64-encoded in the envelope and again here, which nearly doubles its
 		// size.
@@ -139,7 +148,7 @@ func (m mySQL) insertRows(ctx context.Context, tx *sql.Tx, envelopes [][]byte, e
 		return invalidMessageError{err: err}
 	}
 
-	return execute(ctx, tx, query)
+	return execute(ctx, q, query)
 }
 
 // checkPrivileges tries out the statements that forwarding needs, because the server checks some
@@ -157,13 +166,18 @@ func (m mySQL) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
 }
 
 func (m mySQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+	return peekOnMySQL(ctx, conn, m.table, "min(id)")
+}
+
+// peekOnMySQL reports whether a numeric aggregate over a table has a value other than NULL.
+func peekOnMySQL(ctx context.Context, conn *sql.Conn, table, aggregate string) (bool, error) {
 	var (
-		first         sql.NullInt64
+		value         sql.NullInt64
 		hasAutocommit bool
 		readOnly      string
 	)
-	query := m.expand("select min(id), @@autocommit, @@read_only from {table} limit 1")
-	err := conn.QueryRowContext(ctx, query).Scan(&first, &hasAutocommit, &readOnly)
+	query := fmt.Sprintf("select %s, @@autocommit, @@read_only from %s limit 1", aggregate, table)
+	err := conn.QueryRowContext(ctx, query).Scan(&value, &hasAutocommit, &readOnly)
 
 	// Without autocommit, the query has begun a transaction whose snapshot would hide all later
 	// messages. A failed query may have done so too.
@@ -179,7 +193,7 @@ func (m mySQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
 	if readOnly != "0" && readOnly != "OFF" {
 		return false, errReplica
 	}
-	return first.Valid, nil
+	return value.Valid, nil
 }
 
 func (m mySQL) firstOffset(ctx context.Context, q querier) (sql.NullInt64, error) {

@@ -37,11 +37,21 @@ func migrateMySQL(ctx context.Context, db *sql.DB, cfg config) error {
 	if err != nil {
 		return err
 	}
+	if isVitess && cfg.hasDelays {
+		return errDelaysOnVitess
+	}
 
+	tableConfig := tables.Config{Schema: cfg.schema, Logger: cfg.logger}
 	set := cfg.migrationSet
 	set.IsSharded = isVitess && v.isSharded
-	if err := set.Migrate(ctx, tables.MySQL{}, db, tables.Config{Schema: cfg.schema, Logger: cfg.logger}); err != nil {
+	if err := set.Migrate(ctx, tables.MySQL{}, db, tableConfig); err != nil {
 		return err
+	}
+
+	if cfg.hasDelays {
+		if err := set.Delayed().Migrate(ctx, tables.MySQL{}, db, tableConfig); err != nil {
+			return err
+		}
 	}
 
 	if err := m.convertSizeColumn(ctx, db); err != nil {

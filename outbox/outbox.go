@@ -12,6 +12,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
@@ -44,6 +45,15 @@ type Outbox struct {
 	// field would break the public API by making Outbox incomparable.
 	orderingKey *orderingKeyFunc
 
+	// delayed is nil without WithDelays.
+	delayed delayedTable
+
+	// delaySupport is also read by the middleware, through [delays.SupportOf].
+	delaySupport delays.Support
+
+	// delayWarning is shared by everything that hands this outbox's messages to a broker.
+	delayWarning delays.Warning
+
 	// logger is nil if the default logger should be used.
 	logger watermill.LoggerAdapter
 }
@@ -61,11 +71,13 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	}
 
 	if err := o.dialect.dryRun(ctx, o); err != nil {
-		// A temporary failure, such as a read-only server during a failover, isn't a setup error.
-		if ctx.Err() != nil || sqlstate.Fault(err) == idempotency.FaultDatabase {
-			return nil, fmt.Errorf("outbox: New: %w", err)
+		return nil, fmt.Errorf("outbox: New: %w", asSetupError(ctx, err))
+	}
+	if o.hasDelays() {
+		if err := o.delayed.dryRun(ctx, o); err != nil {
+			return nil, fmt.Errorf("outbox: New: WithDelays needs SELECT, INSERT and DELETE on %s: %w",
+				o.delayed.tableName(), asSetupError(ctx, err))
 		}
-		return nil, fmt.Errorf("outbox: New: %w: %w", idempotency.ErrSetup, err)
 	}
 
 	// A successful dry run has recorded the location, so the pointer isn't nil.
@@ -91,7 +103,7 @@ func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 // Backlog returns the number of messages waiting to be forwarded and the age of the oldest. A
 // growing age means that no instance is forwarding or the broker isn't accepting a message. You
 // don't need Backlog for monitoring, since packages operator and metrics already report both
-// values.
+// values. Delayed messages don't count until they're due and have joined the outbox.
 func (o *Outbox) Backlog(ctx context.Context) (messages int, age time.Duration, err error) {
 	ctx = outsideHandler(ctx)
 
@@ -131,7 +143,25 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 	if cfg.orderingKey != nil && *cfg.orderingKey != nil {
 		o.orderingKey = cfg.orderingKey
 	}
+
+	if cfg.hasDelays {
+		o.delayed, err = d.openDelayed(ctx, db, cfg)
+		if err != nil {
+			return nil, err
+		}
+		o.delaySupport = delays.Honored
+	}
+
 	return o, nil
+}
+
+// asSetupError wraps the error of a startup check in [idempotency.ErrSetup], unless it's a temporary
+// failure, such as a read-only server during a failover.
+func asSetupError(ctx context.Context, err error) error {
+	if ctx.Err() != nil || sqlstate.Fault(err) == idempotency.FaultDatabase {
+		return err
+	}
+	return fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
 }
 
 func migrate(ctx context.Context, db *sql.DB, opts []Option) error {

@@ -136,19 +136,66 @@ func TestDeleteFindsARowThatIsBeingUpdated(t *testing.T) {
 	require.Zero(t, waiting)
 }
 
+func TestSchedulerReadsFewRowsOfALargeTable(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	box, p := openInSchema(t, pgtest.Schema(t), WithDelays())
+	d := postgreSQLDelayed{outbox: p}
+	insert := func(count int) {
+		const query = "insert into {delayed} (due_at, envelope) select '2000-01-01', '' from generate_series(1, $1)"
+		_, err := box.db.ExecContext(ctx, d.expand(query), count)
+		require.NoError(t, err)
+	}
+	rowsRead := func() int {
+		const count = "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relid = '{delayed}'::regclass"
+		var before, after int
+		require.NoError(t, box.transact(ctx, func(conn *sql.Conn) error {
+			require.NoError(t, conn.QueryRowContext(ctx, d.expand(count)).Scan(&before))
+
+			entries, err := d.list(ctx, conn, minDueBatch)
+			require.NoError(t, err)
+			_, err = d.move(ctx, conn, dueIDs(entries, minDueBatch))
+			require.NoError(t, err)
+
+			// A peek runs with the session's own settings.
+			require.NoError(t, execute(ctx, conn, "set local enable_seqscan = on; set local enable_sort = on"))
+			_, err = d.peek(ctx, conn)
+			require.NoError(t, err)
+
+			return conn.QueryRowContext(ctx, d.expand(count)).Scan(&after)
+		}))
+		return after - before
+	}
+	insert(1)
+	require.NoError(t, execute(ctx, box.db,
+		d.expand("alter table {delayed} set (autovacuum_enabled = false)"),
+		d.expand("vacuum analyze {delayed}")))
+	for range 10 {
+		insert(1)
+		rowsRead()
+	}
+
+	insert(30_000)
+
+	require.Less(t, rowsRead(), 100, "with the old plans")
+	require.NoError(t, execute(ctx, box.db, d.expand("analyze {delayed}")))
+	require.Less(t, rowsRead(), 100, "with new plans")
+}
+
 const insertOneMessage = "insert into {table} (uuid, payload, transaction_id) values ('', '', pg_current_xact_id())"
 
 // openInSchema creates an outbox whose pool has a single connection.
-func openInSchema(t *testing.T, schema string) (*Outbox, postgreSQL) {
+func openInSchema(t *testing.T, schema string, opts ...Option) (*Outbox, postgreSQL) {
 	t.Helper()
 	db := stdlib.OpenDBFromPool(pgtest.Pool(t, 1))
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 
 	// With this table, the stores of other tests do not list the outbox.
 	require.NoError(t, execute(t.Context(), db, "create table "+schema+".idempotency_claim ()"))
-	require.NoError(t, Migrate(t.Context(), db, WithSchema(schema)))
+	opts = append(opts, WithSchema(schema))
+	require.NoError(t, Migrate(t.Context(), db, opts...))
 
-	box, err := New(t.Context(), db, WithSchema(schema))
+	box, err := New(t.Context(), db, opts...)
 	require.NoError(t, err)
 	return box, box.dialect.(postgreSQL)
 }

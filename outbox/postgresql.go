@@ -35,7 +35,11 @@ type postgreSQL struct {
 }
 
 func migratePostgreSQL(ctx context.Context, db *sql.DB, cfg config) error {
-	return cfg.migrationSet.Migrate(ctx, tables.PostgreSQL{}, db, tables.Config{Schema: cfg.schema, Logger: cfg.logger})
+	err := cfg.migrationSet.Migrate(ctx, tables.PostgreSQL{}, db, tables.Config{Schema: cfg.schema, Logger: cfg.logger})
+	if err != nil || !cfg.hasDelays {
+		return err
+	}
+	return migratePostgreSQLDelayed(ctx, db, cfg)
 }
 
 // pgInspectQuery returns the database's name, the payload column's type, and whether the role may
@@ -104,7 +108,12 @@ const pgInsertQuery = `insert into %s (uuid, payload, metadata, transaction_id)
 
 func (p postgreSQL) insert(ctx context.Context, tx any, envelopes [][]byte) (location, error) {
 	query, args := p.buildInsert(envelopes)
+	return p.runInsert(ctx, tx, query, args)
+}
 
+// runInsert runs an INSERT in the caller's transaction. The statement must return its location, or
+// no rows if it has refused to store messages in another database.
+func (p postgreSQL) runInsert(ctx context.Context, tx any, query string, args []any) (location, error) {
 	var loc location
 	var err error
 	switch tx := tx.(type) {

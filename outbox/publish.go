@@ -14,13 +14,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
-// These limits apply to each INSERT statement. A message larger than maxInsertBytes is inserted on
-// its own.
-const (
-	maxInsertMessages = 10
-	maxInsertBytes    = 1 << 20
-)
-
 var errDifferentTxs = errors.New("messages belong to different transactions; call SetContext on each")
 
 // Publish stores messages in the transaction carried by their context, as [Publisher.Publish] does.
@@ -44,7 +37,7 @@ func (o *Outbox) storeAndReport(ctx context.Context, findTx txFinder, topic stri
 	ctx, hasJoinedEventTx := handlertx.WatchJoining(ctx)
 
 	if err := o.store(ctx, findTx, topic, messages); err != nil {
-		err = fmt.Errorf("outbox: publish to topic %q: %w", topic, err)
+		err = wrapStoreError(topic, err)
 		reportStoreError(ctx, handler, hasJoinedEventTx(), err)
 		return err
 	}
@@ -70,27 +63,38 @@ func (o *Outbox) store(ctx context.Context, findTx txFinder, topic string, messa
 	ctx, cancel := withShutdownGrace(ctx)
 	defer cancel()
 
-	var chunk insertChunk
+	immediate := chunkWriter{insert: func(chunk []encodedMessage) error { return o.insert(ctx, tx, chunk) }}
+	delayed := chunkWriter{insert: func(chunk []encodedMessage) error { return o.insertDelayed(ctx, tx, chunk) }}
+
 	for _, msg := range messages {
 		if err := checkSameTx(msg.Context(), findTx, tx); err != nil {
 			return invalidMessageError{err: err}
 		}
 
-		envelope, err := encodeMessage(topic, msg)
+		// This isn't an invalidMessageError, so that the attempt fails even if the handler ignores it.
+		dueAt, err := o.dueAt(topic, msg)
+		if err != nil {
+			return err
+		}
+
+		encoded, err := encodeMessage(topic, msg, dueAt)
 		if err != nil {
 			return invalidMessageError{err: err}
 		}
 
-		if !chunk.hasRoomFor(envelope) {
-			if err := o.insert(ctx, tx, chunk.envelopes); err != nil {
-				return err
-			}
-			chunk = insertChunk{}
+		destination := &delayed
+		if dueAt.IsZero() {
+			destination = &immediate
 		}
-		chunk.add(envelope)
+		if err := destination.add(encoded); err != nil {
+			return err
+		}
 	}
 
-	return o.insert(ctx, tx, chunk.envelopes)
+	if err := immediate.flush(); err != nil {
+		return err
+	}
+	return delayed.flush()
 }
 
 // checkSameTx returns an error unless ctx carries the transaction want.
@@ -102,8 +106,13 @@ func checkSameTx(ctx context.Context, findTx txFinder, want any) error {
 	return nil
 }
 
-// insert stores envelopes with a single INSERT statement.
-func (o *Outbox) insert(ctx context.Context, tx any, envelopes [][]byte) error {
+// insert stores immediate messages with a single INSERT statement.
+func (o *Outbox) insert(ctx context.Context, tx any, messages []encodedMessage) error {
+	envelopes := make([][]byte, len(messages))
+	for i, msg := range messages {
+		envelopes[i] = msg.envelope
+	}
+
 	loc, err := o.dialect.insert(ctx, tx, envelopes)
 	if err != nil {
 		return err
@@ -112,6 +121,10 @@ func (o *Outbox) insert(ctx context.Context, tx any, envelopes [][]byte) error {
 	o.checkLocation(ctx, loc)
 	o.wakeAfterCommit(ctx, loc)
 	return nil
+}
+
+func wrapStoreError(topic string, err error) error {
+	return fmt.Errorf("outbox: publish to topic %q: %w", topic, err)
 }
 
 // reportStoreError tells the middleware that messages weren't stored. Many handlers only log an
@@ -150,24 +163,6 @@ func reportStoreError(ctx context.Context, handler *handlerctx.Context, joinedEv
 	if reportErr != nil && !isUserTx {
 		handler.ReportLateUse()
 	}
-}
-
-// insertChunk collects the envelopes for one INSERT statement.
-type insertChunk struct {
-	envelopes [][]byte
-	bytes     int
-}
-
-func (c *insertChunk) hasRoomFor(envelope []byte) bool {
-	if len(c.envelopes) == 0 {
-		return true
-	}
-	return len(c.envelopes) < maxInsertMessages && c.bytes+len(envelope) <= maxInsertBytes
-}
-
-func (c *insertChunk) add(envelope []byte) {
-	c.envelopes = append(c.envelopes, envelope)
-	c.bytes += len(envelope)
 }
 
 // invalidMessageError marks an error caused by the message itself, such as its size or encoding, so

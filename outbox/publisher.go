@@ -12,6 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
@@ -20,7 +21,7 @@ import (
 
 // Publisher is a drop-in replacement for your broker's publisher. If a message's context carries a
 // transaction, the message is stored in the outbox and sent after the commit. All other messages go
-// straight to the broker.
+// straight to the broker, unless [WithDelays] holds them back.
 //
 // You can share one Publisher between a router, a CQRS bus and a PoisonQueue. It's safe for
 // concurrent use.
@@ -28,6 +29,9 @@ type Publisher struct {
 	outbox *Outbox
 	broker message.Publisher
 	safety publisherSafety
+
+	// brokerDelays is what broker does with a delay.
+	brokerDelays delays.Support
 
 	// stopped is canceled when Shutdown calls stop.
 	stopped context.Context //nolint:containedctx // It links Shutdown to the contexts given to Start.
@@ -88,7 +92,7 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 		return nil, err
 	}
 
-	p := &Publisher{outbox: o, broker: broker, safety: safetyOf(broker)}
+	p := &Publisher{outbox: o, broker: broker, safety: safetyOf(broker), brokerDelays: delays.SupportOf(broker)}
 	p.stopped, p.stop = context.WithCancel(context.Background())
 	p.markIdle()
 	return p, nil
@@ -136,8 +140,10 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 // even if the handler rolls back.
 //
 // A stored message needs a nonempty topic and UTF-8 metadata. Its context isn't stored, so put
-// anything the broker's marshaler needs in the metadata. The outbox doesn't schedule messages: on
-// Kafka and RabbitMQ, a message with Watermill's delay metadata is delivered immediately.
+// anything the broker's marshaler needs in the metadata.
+//
+// With [WithDelays], a message that has a Watermill delay is stored until it's due, whether or not
+// it has a transaction. Without that option, Kafka and RabbitMQ deliver it immediately.
 //
 // Always return Publish's error from your handler. See the [outbox reference] for errors, size
 // limits and sharding.
@@ -224,14 +230,14 @@ func (p *Publisher) publishDeadLetter(
 	// Don't report a failure to the middleware, since there's no attempt left to roll back.
 	if err := p.outbox.store(ctx, innermostTx, topic, transactional); err != nil {
 		// The leftover transaction is unusable, but the dead letter still has to go out.
-		return p.broker.Publish(topic, all...)
+		return p.sendOrDelay(topic, all)
 	}
 	p.logIfIdle()
 
 	return p.publishDirectly(topic, direct)
 }
 
-// publishDirectly sends messages to the broker, bypassing the outbox.
+// publishDirectly publishes messages that have no transaction.
 func (p *Publisher) publishDirectly(topic string, messages []*message.Message) error {
 	if len(messages) == 0 {
 		return nil
@@ -239,7 +245,32 @@ func (p *Publisher) publishDirectly(topic string, messages []*message.Message) e
 
 	// If the caller is a handler, it has probably forgotten to set the messages' context.
 	unjoined.NoteMessage(handlerctx.NoMessageContext)
-	return p.broker.Publish(topic, messages...)
+	return p.sendOrDelay(topic, messages)
+}
+
+// sendOrDelay sends messages straight to the broker, except for those that have to wait.
+func (p *Publisher) sendOrDelay(topic string, messages []*message.Message) error {
+	immediate, delayed, err := p.outbox.splitByDelay(topic, messages)
+	if err != nil {
+		return wrapStoreError(topic, err)
+	}
+
+	// The broker goes first, or each retry during a broker outage would store the delayed messages
+	// again.
+	if len(immediate) > 0 {
+		p.outbox.delayWarning.Check(p.outbox.logger, p.brokerDelays, topic, immediate...)
+		if err := p.broker.Publish(topic, immediate...); err != nil {
+			return err
+		}
+	}
+
+	if len(delayed) > 0 {
+		if err := p.outbox.storeInOwnTx(messages[0].Context(), delayed); err != nil {
+			return wrapStoreError(topic, err)
+		}
+		p.logIfIdle()
+	}
+	return nil
 }
 
 // logIfIdle logs an error, once, if messages are being stored while the Publisher isn't forwarding.

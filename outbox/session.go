@@ -106,6 +106,11 @@ func (o *Outbox) rollbackAndDiscard(ctx context.Context, conn *sql.Conn) {
 
 // hasMessages reports whether any messages are waiting, without starting a transaction.
 func (o *Outbox) hasMessages(ctx context.Context) (bool, error) {
+	return o.peek(ctx, o.dialect.peek)
+}
+
+// peek runs query outside any transaction.
+func (o *Outbox) peek(ctx context.Context, query func(context.Context, *sql.Conn) (bool, error)) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
 	defer cancel()
 
@@ -115,7 +120,7 @@ func (o *Outbox) hasMessages(ctx context.Context) (bool, error) {
 	}
 	defer func() { _ = conn.Close() }()
 
-	return o.dialect.peek(ctx, conn)
+	return query(ctx, conn)
 }
 
 func (o *Outbox) peekConn(ctx context.Context) (*sql.Conn, error) {

@@ -66,7 +66,8 @@ type drainResult struct {
 // publisher.
 //
 // Messages that don't go out in time stay in the table until another instance forwards them or the
-// service restarts. Shutdown logs how many are left.
+// service restarts. Shutdown logs how many are left. With [WithDelays], it also forwards up to 100
+// messages that have fallen due, but never waits for the others.
 //
 // Some publishers, such as GoChannel, silently drop messages once the handlers have stopped.
 // Shutdown therefore forwards only to [publishers it knows are safe]: amqpmessage.NewPublisher, and
@@ -127,6 +128,9 @@ func (p *Publisher) drainAndCount(ctx context.Context, status drainStatus) drain
 	if status != drainSkipped {
 		result.status = p.drain(drainCtx)
 	}
+	if result.status == drainComplete && p.outbox.hasDelays() {
+		result.status = p.drainDue(drainCtx)
+	}
 
 	countCtx, cancelCount := context.WithTimeout(ctx, cleanupTime)
 	defer cancelCount()
@@ -159,6 +163,23 @@ func (p *Publisher) drain(ctx context.Context) drainStatus {
 		return drainIncomplete
 	}
 	return drainComplete
+}
+
+// drainDue forwards one batch of delayed messages that are due, since a short-lived job may shut
+// down before its scheduler has run at all.
+func (p *Publisher) drainDue(ctx context.Context) drainStatus {
+	moved, err := p.outbox.moveDue(ctx, maxBatchMessages, nil)
+	if err != nil {
+		const text = "idempotency: Shutdown cannot check for delayed messages that are due; " +
+			"they stay stored until an instance forwards them"
+		logs.To(p.outbox.logger).WarnContext(ctx, text, "table", p.outbox.delayed.tableName(), "err", err)
+		return drainIncomplete
+	}
+
+	if moved.count == 0 {
+		return drainComplete
+	}
+	return p.drain(ctx)
 }
 
 // findLastOffset returns the table's highest offset, or false if no attempt to read it succeeded.

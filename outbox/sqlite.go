@@ -39,7 +39,13 @@ type sqlite struct {
 var _ connectionManager = (*sqlite)(nil)
 
 func migrateSQLite(ctx context.Context, db *sql.DB, cfg config) error {
-	return cfg.migrationSet.Migrate(ctx, tables.SQLite{}, db, tables.Config{Logger: cfg.logger})
+	tableConfig := tables.Config{Logger: cfg.logger}
+
+	err := cfg.migrationSet.Migrate(ctx, tables.SQLite{}, db, tableConfig)
+	if err != nil || !cfg.hasDelays {
+		return err
+	}
+	return cfg.migrationSet.Delayed().Migrate(ctx, tables.SQLite{}, db, tableConfig)
 }
 
 func openSQLite(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
@@ -61,17 +67,22 @@ func (s *sqlite) tableName() string {
 }
 
 func (s *sqlite) insert(ctx context.Context, tx any, envelopes [][]byte) (location, error) {
-	sqlTx, ok := tx.(*sql.Tx)
-	if !ok {
-		return location{}, fmt.Errorf("%w; want a *sql.Tx on SQLite, not a %T", idempotency.ErrNoTx, tx)
-	}
-
 	args := make([]any, len(envelopes))
 	for i, envelope := range envelopes {
 		args[i] = envelope
 	}
 
 	query := "insert into {table} (envelope) values (?)" + strings.Repeat(", (?)", len(args)-1)
+	return s.runInsert(ctx, tx, query, args)
+}
+
+// runInsert runs an INSERT in the caller's transaction and returns that transaction's location.
+func (s *sqlite) runInsert(ctx context.Context, tx any, query string, args []any) (location, error) {
+	sqlTx, ok := tx.(*sql.Tx)
+	if !ok {
+		return location{}, fmt.Errorf("%w; want a *sql.Tx on SQLite, not a %T", idempotency.ErrNoTx, tx)
+	}
+
 	if err := s.exec(ctx, sqlTx, query, args...); err != nil {
 		// SQLite reports a missing table with its generic error code, which would be blamed on the
 		// handler.

@@ -21,6 +21,9 @@ const (
 	codeNoDefault = 1364
 )
 
+var errDelaysOnVitess = fmt.Errorf("%w: WithDelays doesn't work on Vitess, with or without shard keys, "+
+	"because the outbox can't move messages between tables atomically there; remove the option", idempotency.ErrSetup)
+
 // vitess is the [dialect] for MySQL behind vtgate, the Vitess proxy. Transactions aren't atomic
 // across shards, so the forwarder's statements run in autocommit mode, and begin, commit and
 // rollback only change and restore session settings.
@@ -69,6 +72,10 @@ func isKeyspaceSharded(ctx context.Context, db *sql.DB, tablePrefix string) (boo
 		}
 	}
 	return false, nil
+}
+
+func (vitess) openDelayed(context.Context, *sql.DB, config) (delayedTable, error) {
+	return nil, errDelaysOnVitess
 }
 
 func (v vitess) insert(ctx context.Context, tx any, envelopes [][]byte) (location, error) {

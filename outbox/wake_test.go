@@ -69,13 +69,13 @@ func (r *tracer) TraceQueryStart(ctx context.Context, conn *pgx.Conn, data pgx.T
 func (*tracer) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
 
 // traced returns another instance, which has a pool of one connection.
-func (s *service) traced(t *testing.T, r *tracer, order outbox.Option) *service {
+func (s *service) traced(t *testing.T, r *tracer, opts ...outbox.Option) *service {
 	t.Helper()
 	config := pgtest.ShareClock(pgtest.Config(t, 1), s.schema)
 	config.ConnConfig.Tracer = r
 	other := &service{db: openDB(t, pgtest.Open(t, config)), schema: s.schema}
 	var err error
-	other.Outbox, err = outbox.New(t.Context(), other.db, outbox.WithSchema(s.schema), order)
+	other.Outbox, err = outbox.New(t.Context(), other.db, append(opts, outbox.WithSchema(s.schema))...)
 	require.NoError(t, err)
 	return other
 }

@@ -174,6 +174,15 @@ func TestVitessOutboxNeedsAShardKey(t *testing.T) {
 	require.NoError(t, tx.Rollback())
 }
 
+func TestVitessOutboxRefusesDelays(t *testing.T) {
+	db, _, name := vitessOutbox(t, "sharded")
+
+	_, err := outbox.OpenPublisher(t.Context(), db, outboxtest.NewBroker(), name, outbox.WithDelays())
+
+	require.ErrorIs(t, err, idempotency.ErrSetup)
+	require.ErrorContains(t, err, "WithDelays doesn't work on Vitess")
+}
+
 // vitessOutbox prepares a keyspace for an outbox with a new name. Until each step is done, the error must name it.
 func vitessOutbox(t *testing.T, keyspace string) (db *sql.DB, table string, option outbox.Option) {
 	t.Helper()

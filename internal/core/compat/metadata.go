@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"context"
 	"maps"
 
 	"github.com/ThreeDotsLabs/watermill/components/delay"
@@ -46,6 +47,16 @@ func WithDelay(msg *message.Message) *message.Message {
 	// Publish can't fail, because AllowNoDelay is set.
 	_ = delayWriter.Publish("", delayed)
 	return delayed
+}
+
+// DelayMetadata returns the metadata for the delay that delay.WithContext has put in ctx, if any.
+func DelayMetadata(ctx context.Context) message.Metadata {
+	probe := &message.Message{Metadata: message.Metadata{}}
+	probe.SetContext(ctx)
+
+	// Publish can't fail, because AllowNoDelay is set.
+	_ = delayWriter.Publish("", probe)
+	return probe.Metadata
 }
 
 // delayWriter copies a message's delay from its context to its metadata. Only Watermill's delay

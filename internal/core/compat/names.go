@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"reflect"
+	"regexp"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 )
@@ -27,6 +28,10 @@ const (
 )
 
 const goChannelPackage = "github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+
+// kafkaOrRabbitMQPackages matches the packages that provide publishers for those brokers.
+var kafkaOrRabbitMQPackages = regexp.MustCompile(
+	`^github\.com/(ThreeDotsLabs/watermill-(kafka|amqp)/.*|watermill-idempotency/idempotency/amqpmessage)$`)
 
 // IsRelay reports whether a handler belongs to Watermill's Forwarder or Requeuer, whose messages
 // must not be deduplicated. The Forwarder's messages are only envelopes for other messages, and the
@@ -74,4 +79,9 @@ func PublishesToGoChannel(ctx context.Context) bool {
 // ReadsFromGoChannel is [PublishesToGoChannel] for the handler's subscriber.
 func ReadsFromGoChannel(ctx context.Context) bool {
 	return message.SubscriberNameFromCtx(ctx) == goChannelName
+}
+
+func isKafkaOrRabbitMQ(v reflect.Value) bool {
+	v = concrete(v)
+	return v.IsValid() && kafkaOrRabbitMQPackages.MatchString(v.Type().PkgPath())
 }

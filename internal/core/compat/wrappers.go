@@ -64,13 +64,31 @@ func HandlerNames(router *message.Router) []string {
 // ReachesGoChannel reports whether pub is a GoChannel or wraps one, as decorators and the outbox's
 // publisher do.
 func ReachesGoChannel(pub message.Publisher) bool {
+	return reaches(pub, IsGoChannel)
+}
+
+// ReachesKafkaOrRabbitMQ reports whether pub is or wraps a publisher for one of those brokers.
+func ReachesKafkaOrRabbitMQ(pub message.Publisher) bool {
+	return reaches(pub, isKafkaOrRabbitMQ)
+}
+
+// PublisherField returns the first field of the given type in pub, or in a publisher that it wraps.
+func PublisherField(pub message.Publisher, fieldType reflect.Type) (reflect.Value, bool) {
+	search := newFieldSearch(publisherType, func(field reflect.Value) bool {
+		return field.Type() == fieldType
+	})
+	return search.find(reflect.ValueOf(pub))
+}
+
+// reaches reports whether pub, or any publisher that it wraps, satisfies isWanted.
+func reaches(pub message.Publisher, isWanted func(publisher reflect.Value) bool) bool {
 	v := reflect.ValueOf(pub)
-	if IsGoChannel(v) {
+	if isWanted(v) {
 		return true
 	}
 
 	search := newFieldSearch(publisherType, func(field reflect.Value) bool {
-		return field.Type().Implements(publisherType) && IsGoChannel(field)
+		return field.Type().Implements(publisherType) && isWanted(field)
 	})
 	_, isFound := search.find(v)
 	return isFound

@@ -78,21 +78,14 @@ func (c *Context) NoteOutgoing(outbox, topic string, messages []*message.Message
 // own topic. The claim will have committed by the time that message arrives, so the handler never
 // gets it. c may be nil.
 func (c *Context) NoteRepublished(topic string, messages []*message.Message) {
-	if c == nil || topic != message.SubscribeTopicFromCtx(c) {
-		return
-	}
-
 	var ownIDs []string
 	for _, msg := range messages {
-		// Copying drops the context, where a key function could find the consumed record's
-		// position.
-		id, err := c.Events.ID(msg.Copy())
-		if err != nil {
-			continue
+		if id, isOwn := c.OwnEventID(topic, msg); isOwn {
+			ownIDs = append(ownIDs, id)
 		}
-		if id.Stored == c.Key.EventID || slices.Contains(c.BatchIDs, id.Stored) {
-			ownIDs = append(ownIDs, id.Stored)
-		}
+	}
+	if len(ownIDs) == 0 {
+		return
 	}
 
 	c.mu.Lock()
@@ -106,6 +99,21 @@ func (c *Context) NoteRepublished(topic string, messages []*message.Message) {
 			cause:  fmt.Errorf("event %q was published to topic %q", id, topic),
 		})
 	}
+}
+
+// OwnEventID reports whether publishing msg to topic would bring an event that the handler is
+// processing back to the handler, and if so returns the event's ID. c may be nil.
+func (c *Context) OwnEventID(topic string, msg *message.Message) (string, bool) {
+	if c == nil || topic != message.SubscribeTopicFromCtx(c) {
+		return "", false
+	}
+
+	// Copying drops the context, where a key function could find the consumed record's position.
+	id, err := c.Events.ID(msg.Copy())
+	if err != nil {
+		return "", false
+	}
+	return id.Stored, id.Stored == c.Key.EventID || slices.Contains(c.BatchIDs, id.Stored)
 }
 
 // LogMistakes logs the mistakes recorded since the last call. Call it just before the commit, so

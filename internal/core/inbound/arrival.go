@@ -70,6 +70,9 @@ type Subscription interface {
 
 	// Delivered is called after each delivery that got as far as having a subscriber ID.
 	Delivered(ctx context.Context, subscriberID string)
+
+	// HonorsDelays reports whether the handler's publisher is an outbox that delays messages.
+	HonorsDelays() bool
 }
 
 // arrivalKey finds a message's *[Arrival]. [Receive] sets it, and [Received], [IsSameArrival] and

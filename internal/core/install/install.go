@@ -20,6 +20,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/delivery"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
@@ -88,6 +89,9 @@ type Installer struct {
 	directHandlers *handlerSet
 
 	topics topicCounter
+
+	// delayWarning is shared by the publishers of all handlers.
+	delayWarning delays.Warning
 }
 
 // New returns an Installer. It doesn't start any goroutines.

@@ -108,3 +108,8 @@ func (d directSubscription) SubscriberID(handler string) (string, error) {
 // Delivered implements [inbound.Subscription]. It doesn't start recovering unpublished messages,
 // because without Install nothing would tell the recovery when to stop.
 func (directSubscription) Delivered(context.Context, string) {}
+
+// HonorsDelays implements [inbound.Subscription]. Only Install reveals a handler's publisher.
+func (directSubscription) HonorsDelays() bool {
+	return false
+}

@@ -8,6 +8,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 )
 
@@ -16,8 +17,9 @@ import (
 type publisher struct {
 	message.Publisher
 
-	installer *Installer
-	recovery  recovery
+	installer    *Installer
+	recovery     recovery
+	delaySupport delays.Support
 }
 
 // Publish implements message.Publisher.
@@ -28,6 +30,8 @@ func (p *publisher) Publish(topic string, messages ...*message.Message) error {
 		// it.
 		msg.SetContext(handlerctx.WithScope(msg.Context(), handlerctx.Committed))
 	}
+
+	p.installer.delayWarning.Check(p.installer.Logger, p.delaySupport, topic, messages...)
 	return p.installer.Produced.Publish(p.Publisher, topic, messages)
 }
 

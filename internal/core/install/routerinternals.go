@@ -9,6 +9,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
@@ -63,7 +64,11 @@ func (d *decorator) wrapPublisher(pub message.Publisher) (message.Publisher, err
 	if !compat.IsDisabled(pub) {
 		d.installation.idle.MayPublish.Store(true)
 	}
-	d.pendingPublisher = &publisher{Publisher: pub, installer: d.installation.installer}
+	d.pendingPublisher = &publisher{
+		Publisher:    pub,
+		installer:    d.installation.installer,
+		delaySupport: delays.SupportOf(pub),
+	}
 	return d.pendingPublisher, nil
 }
 

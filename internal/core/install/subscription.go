@@ -9,6 +9,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
@@ -110,6 +111,11 @@ func (s *subscription) Close() error {
 // SubscriberID implements [inbound.Subscription].
 func (s *subscription) SubscriberID(handler string) (string, error) {
 	return s.installation.handlers.ensureID(s.installation.installer, handler)
+}
+
+// HonorsDelays implements [inbound.Subscription].
+func (s *subscription) HonorsDelays() bool {
+	return s.publisher != nil && s.publisher.delaySupport == delays.Honored
 }
 
 // Delivered implements [inbound.Subscription]. The first event starts the recovery of the handler's

@@ -8,6 +8,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
@@ -59,7 +60,30 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 			size, limits.MaxProducedBytes)
 	}
 
-	return copiesToStore(produced, topic), nil
+	stored := copiesToStore(produced, topic)
+	if from.honorsDelays() {
+		if err := prepareDelays(stored); err != nil {
+			return nil, err
+		}
+	}
+	return stored, nil
+}
+
+// prepareDelays records the delay that the outbox will apply to each message, and fails if the
+// outbox would refuse one. After the commit, it would be too late to correct the message.
+func prepareDelays(stored []*message.Message) error {
+	for i, msg := range stored {
+		delay := delays.Of(msg)
+		if !delay.IsSet() {
+			continue
+		}
+
+		if _, err := delay.DueAt(); err != nil {
+			return fmt.Errorf("returned message %d: %w", i, err)
+		}
+		delay.SetIn(msg.Metadata)
+	}
+	return nil
 }
 
 // ensureUUID gives msg a UUID if it has none, and checks that the UUID can be stored.

@@ -71,3 +71,8 @@ type Source struct {
 func (s Source) isParked() bool {
 	return s.NotPublished != nil
 }
+
+// honorsDelays is always false without Install, which is what reveals the handler's publisher.
+func (s Source) honorsDelays() bool {
+	return s.Arrival.Subscription != nil && s.Arrival.Subscription.HonorsDelays()
+}

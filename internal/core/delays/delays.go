@@ -1,0 +1,106 @@
+// Package delays interprets the delays that Watermill's components/delay attaches to messages.
+package delays
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/components/delay"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+)
+
+// maxYear is the last year in which a message can be due. Dates end with the year 9999 on MySQL and
+// SQLite, and the outbox needs some room to adjust a time to the database's clock.
+const maxYear = 9998
+
+// Delay holds the values of Watermill's two metadata keys. The zero value stands for no delay.
+type Delay struct {
+	until    string
+	duration string
+}
+
+// Of returns the delay in a message's metadata or context.
+//
+// As in Watermill, the metadata takes precedence. The exception is a delay that's already over,
+// because a handler that copies an incoming message inherits the delay that it arrived with.
+func Of(msg *message.Message) Delay {
+	inMetadata := fromMetadata(msg.Metadata)
+	if inMetadata.IsPending() {
+		return inMetadata
+	}
+
+	inContext := fromMetadata(compat.DelayMetadata(msg.Context()))
+	if inContext.IsSet() {
+		return inContext
+	}
+	return inMetadata
+}
+
+// Remove deletes any delay from metadata.
+func Remove(metadata message.Metadata) {
+	delete(metadata, delay.DelayedUntilKey)
+	delete(metadata, delay.DelayedForKey)
+}
+
+// IsSet reports whether there's a delay at all, even one that's invalid or over.
+func (d Delay) IsSet() bool {
+	return d != Delay{}
+}
+
+// IsPending reports whether sending the message now would disregard the delay. That includes an
+// invalid delay, which isn't known to be over.
+func (d Delay) IsPending() bool {
+	dueAt, err := d.DueAt()
+	return err != nil || !dueAt.IsZero()
+}
+
+// DueAt returns the first whole second at which the delay is certain to be over. It returns the
+// zero time if the message doesn't have to wait.
+func (d Delay) DueAt() (time.Time, error) {
+	if !d.IsSet() {
+		return time.Time{}, nil
+	}
+
+	until, err := time.Parse(time.RFC3339, d.until)
+	if err != nil {
+		return time.Time{}, fmt.Errorf("can't read the due time %q in metadata %q; "+
+			"set it with delay.Message or delay.WithContext, no later than the year %d",
+			d.until, delay.DelayedUntilKey, maxYear)
+	}
+	if until.Year() > maxYear {
+		return time.Time{}, fmt.Errorf("can't store the due time %q; delay the message no later than the year %d",
+			d.until, maxYear)
+	}
+
+	// Watermill drops the fraction of a second, so the real time may be up to a second later.
+	dueAt := until.Truncate(time.Second).Add(time.Second)
+
+	now := time.Now()
+	hasPassed := !now.Before(dueAt)
+	wasDueWhenSet := !now.Before(until) && d.isInstant()
+	if hasPassed || wasDueWhenSet {
+		return time.Time{}, nil
+	}
+	return dueAt, nil
+}
+
+// SetIn writes the delay to metadata.
+func (d Delay) SetIn(metadata message.Metadata) {
+	metadata.Set(delay.DelayedUntilKey, d.until)
+	metadata.Set(delay.DelayedForKey, d.duration)
+}
+
+// isInstant reports whether the delay's duration is zero or negative.
+func (d Delay) isInstant() bool {
+	duration, err := time.ParseDuration(d.duration)
+	return err == nil && duration <= 0
+}
+
+func fromMetadata(metadata message.Metadata) Delay {
+	return Delay{
+		until:    metadata.Get(delay.DelayedUntilKey),
+		duration: metadata.Get(delay.DelayedForKey),
+	}
+}

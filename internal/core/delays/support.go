@@ -1,0 +1,41 @@
+package delays
+
+import (
+	"reflect"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+)
+
+// Support describes what a publisher does with a message's delay.
+//
+// The outbox declares its support in a field of this type. Unlike a method, a field can be found
+// behind the user's decorators, and doesn't become part of the public API.
+type Support uint8
+
+const (
+	// Unknown means that the publisher may or may not delay messages. An outbox without WithDelays
+	// counts as unknown, since it leaves delays to its own publisher and does its own logging.
+	Unknown Support = iota
+
+	// Ignored means that the publisher sends every message immediately.
+	Ignored
+
+	// Honored means that the publisher is an outbox with WithDelays.
+	Honored
+)
+
+// SupportOf classifies a publisher, looking through any decorators.
+func SupportOf(publisher message.Publisher) Support {
+	declared, isOutbox := compat.PublisherField(publisher, reflect.TypeFor[Support]())
+
+	switch {
+	case isOutbox && declared.Uint() == uint64(Honored):
+		return Honored
+	case !isOutbox && compat.ReachesKafkaOrRabbitMQ(publisher):
+		return Ignored
+	default:
+		return Unknown
+	}
+}

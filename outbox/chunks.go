@@ -1,0 +1,42 @@
+package outbox
+
+// These limits apply to each INSERT statement. A message larger than maxInsertBytes is inserted on
+// its own.
+const (
+	maxInsertMessages = 10
+	maxInsertBytes    = 1 << 20
+)
+
+// chunkWriter groups messages into chunks that each take one INSERT statement.
+type chunkWriter struct {
+	insert func(chunk []encodedMessage) error
+
+	chunk []encodedMessage
+	bytes int
+}
+
+// add appends msg to the current chunk, inserting that chunk first if it's full.
+func (w *chunkWriter) add(msg encodedMessage) error {
+	hasRoom := len(w.chunk) < maxInsertMessages && w.bytes+len(msg.envelope) <= maxInsertBytes
+	if !hasRoom {
+		if err := w.flush(); err != nil {
+			return err
+		}
+	}
+
+	w.chunk = append(w.chunk, msg)
+	w.bytes += len(msg.envelope)
+	return nil
+}
+
+// flush inserts the current chunk, unless it's empty.
+func (w *chunkWriter) flush() error {
+	if len(w.chunk) == 0 {
+		return nil
+	}
+
+	err := w.insert(w.chunk)
+	w.chunk = nil
+	w.bytes = 0
+	return err
+}

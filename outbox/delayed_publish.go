@@ -1,0 +1,117 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+)
+
+// ownTxTimeout limits the wait to store a delayed message that has no transaction. Its publisher
+// may be a handler that forgot to pass its context, and that is itself holding SQLite's write lock
+// or the pool's last connection.
+const ownTxTimeout = 30 * time.Second
+
+// dueAt checks a message's delay and returns when the message is due. It returns the zero time if
+// the outbox shouldn't hold the message back.
+func (o *Outbox) dueAt(topic string, msg *message.Message) (time.Time, error) {
+	if !o.hasDelays() {
+		return time.Time{}, nil
+	}
+
+	delay := delays.Of(msg)
+	if !delay.IsSet() {
+		return time.Time{}, nil
+	}
+
+	dueAt, err := delay.DueAt()
+	if isDeadLetterAfterHandler(msg.Context(), msg) {
+		// A dead letter has to go out even if its delay is invalid, which may be why it failed.
+		// Its event has no claim, so it may also return to its own topic.
+		return dueAt, nil
+	}
+	if err != nil {
+		return time.Time{}, fmt.Errorf("message %q: %w", msg.UUID, err)
+	}
+
+	if id, isOwn := handlerctx.From(msg.Context()).OwnEventID(topic, msg); isOwn {
+		return time.Time{}, fmt.Errorf("handler delayed its own event %q to its own topic, "+
+			"where it would be skipped as a duplicate; give the message a new event ID with OutgoingID", id)
+	}
+	return dueAt, nil
+}
+
+// splitByDelay separates the messages that can go straight to the broker from those that have to
+// wait, and encodes the latter.
+func (o *Outbox) splitByDelay(
+	topic string, messages []*message.Message,
+) (immediate []*message.Message, delayed []encodedMessage, err error) {
+	if !o.hasDelays() {
+		return messages, nil, nil
+	}
+
+	for _, msg := range messages {
+		dueAt, err := o.dueAt(topic, msg)
+		if err != nil {
+			return nil, nil, err
+		}
+		if dueAt.IsZero() {
+			immediate = append(immediate, msg)
+			continue
+		}
+
+		encoded, err := encodeMessage(topic, msg, dueAt)
+		if err != nil {
+			return nil, nil, err
+		}
+		delayed = append(delayed, encoded)
+	}
+
+	return immediate, delayed, nil
+}
+
+// storeInOwnTx stores delayed messages that don't belong to any of the caller's transactions.
+func (o *Outbox) storeInOwnTx(ctx context.Context, messages []encodedMessage) error {
+	ctx, cancelGrace := withShutdownGrace(outsideHandler(ctx))
+	defer cancelGrace()
+	ctx, cancelTimeout := context.WithTimeout(ctx, ownTxTimeout)
+	defer cancelTimeout()
+
+	err := o.transact(ctx, func(conn *sql.Conn) error {
+		chunks := chunkWriter{insert: func(chunk []encodedMessage) error {
+			return o.delayed.insertInOwnTx(ctx, conn, chunk)
+		}}
+
+		for _, msg := range messages {
+			if err := chunks.add(msg); err != nil {
+				return err
+			}
+		}
+		return chunks.flush()
+	})
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("store a delayed message: %w; if a handler published it, give it the handler's context", err)
+	}
+	return err
+}
+
+// insertDelayed stores delayed messages in tx with a single INSERT statement.
+func (o *Outbox) insertDelayed(ctx context.Context, tx any, messages []encodedMessage) error {
+	loc, err := o.delayed.insert(ctx, tx, messages)
+	if err != nil {
+		return err
+	}
+
+	o.checkLocation(ctx, loc)
+	return nil
+}
+
+func (o *Outbox) hasDelays() bool {
+	return o.delaySupport == delays.Honored
+}

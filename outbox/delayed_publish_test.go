@@ -1,0 +1,263 @@
+package outbox_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/components/delay"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/contract"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+)
+
+func reminder(ctx context.Context, after time.Duration) *message.Message {
+	return label(delay.WithContext(ctx, delay.For(after)), "reminder")
+}
+
+// count returns the number of rows in one of the service's tables.
+func (s *service) count(t *testing.T, table string) int {
+	t.Helper()
+	var rows int
+	require.NoError(t, s.pool.QueryRow(t.Context(), "select count(*) from "+s.schema+"."+table).Scan(&rows))
+	return rows
+}
+
+func (s *service) delayed(t *testing.T) int {
+	t.Helper()
+	return s.count(t, "idempotency_outbox_delayed")
+}
+
+// route has a router deliver one event to a handler that consumes and publishes the topic "orders".
+// It returns the middleware's error. afterFailure stands in for a PoisonQueue, and may be nil.
+func (s *service) route(
+	t *testing.T, publisher message.Publisher, handler message.HandlerFunc, afterFailure func(*message.Message) error,
+) error {
+	t.Helper()
+	result := make(chan error, 1)
+	router := message.NewDefaultRouter(nil)
+	router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+		return func(msg *message.Message) ([]*message.Message, error) {
+			returned, err := next(msg)
+			if err != nil && afterFailure != nil {
+				err = afterFailure(msg)
+			}
+			result <- err
+			return returned, nil
+		}
+	})
+
+	idem, err := idempotency.New(s.store, idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}))
+	require.NoError(t, err)
+	idem.Install(router)
+	orders := make(subscription, 1)
+	defer close(orders)
+	router.AddHandler("remind", "orders", orders, "orders", publisher, handler)
+	run(t, router)
+
+	event := message.NewMessage(watermill.NewUUID(), nil)
+	orders <- event
+	await.Receive(t, event.Acked())
+	return <-result
+}
+
+func TestDelayedMessageKeepsItsContent(t *testing.T) {
+	t.Parallel()
+	for _, payloadType := range []string{"bytea", "json", "jsonb"} {
+		pgtest.Simulate(t, func(t *testing.T) {
+			s := setup(t)
+			s.exec(t, "alter table {table} alter payload type "+payloadType+" using null")
+			broker := newBroker()
+			publisher := s.startJob(t, broker, outbox.WithDelays())
+			addTrace := func(_ context.Context, metadata message.Metadata) message.Metadata {
+				metadata.Set("traceparent", "00-1")
+				return metadata
+			}
+			sent := label(context.WithValue(t.Context(), contract.TraceKey{}, addTrace), "\x00é")
+			sent.Metadata.Set("event_id", "é1")
+			delay.Message(sent, delay.For(time.Second))
+
+			require.NoError(t, publisher.Publish("reminders", sent))
+
+			got := broker.receive(t, 1)[0]
+			require.Equal(t, "reminders", got.topic)
+			require.Equal(t, sent.UUID, got.UUID)
+			require.Equal(t, sent.Payload, got.Payload)
+			require.Equal(t, message.Metadata{"event_id": "é1", "traceparent": "00-1"}, got.Metadata)
+			require.Contains(t, sent.Metadata, delay.DelayedUntilKey, "the caller's message has changed")
+		})
+	}
+}
+
+func TestOnlyFutureDelaysWait(t *testing.T) {
+	t.Parallel()
+	forEachStore(t, func(t *testing.T, s *service) {
+		broker := newBroker()
+		publisher := s.openPublisher(t, broker, outbox.WithDelays())
+		publish := func(ctx context.Context) error {
+			// A copy of an incoming message can have an old delay as well as a new one.
+			copied := reminder(ctx, time.Hour)
+			delay.Message(copied, delay.For(-time.Hour))
+			zero := label(delay.WithContext(ctx, delay.Delay{}), "")
+
+			return publisher.Publish("labels",
+				label(ctx, ""), reminder(ctx, time.Hour), reminder(ctx, 0), reminder(ctx, -time.Hour), copied, zero)
+		}
+
+		require.NoError(t, s.handle(t, publish))
+		require.Equal(t, 4, s.waiting(t))
+		require.Equal(t, 2, s.delayed(t))
+
+		require.NoError(t, publish(t.Context()))
+		require.Len(t, broker.messages, 4)
+		require.Equal(t, 4, s.delayed(t))
+	})
+}
+
+func TestBrokerFailureStoresNoDelayedMessage(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	broker := newBroker()
+	broker.refuse = func(*message.Message) error { return errors.New("the broker is down") }
+	publisher := s.openPublisher(t, broker, outbox.WithDelays())
+
+	err := publisher.Publish("labels", reminder(t.Context(), time.Hour), label(t.Context(), ""))
+
+	require.ErrorContains(t, err, "the broker is down")
+	require.Zero(t, s.delayed(t))
+}
+
+func TestReturnedMessageIsDelayed(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	broker := newBroker()
+	publisher := s.openPublisher(t, broker, outbox.WithDelays())
+
+	err := s.route(t, publisher, func(msg *message.Message) ([]*message.Message, error) {
+		return []*message.Message{reminder(msg.Context(), time.Hour), label(msg.Context(), "")}, nil
+	}, nil)
+
+	require.NoError(t, err)
+	require.Len(t, broker.messages, 1)
+	require.Equal(t, 1, s.delayed(t))
+}
+
+func TestBadDelayFailsTheAttempt(t *testing.T) {
+	t.Parallel()
+	withMetadata := func(key, value string) func(*message.Message) *message.Message {
+		return func(event *message.Message) *message.Message {
+			msg := label(event.Context(), "")
+			msg.Metadata.Set(key, value)
+			return msg
+		}
+	}
+
+	for want, build := range map[string]func(event *message.Message) *message.Message{
+		`can't read the due time "tomorrow"`: withMetadata(delay.DelayedUntilKey, "tomorrow"),
+		`can't read the due time ""`:         withMetadata(delay.DelayedForKey, "1h"),
+		"can't store the due time":           withMetadata(delay.DelayedUntilKey, "9999-12-31T23:59:59Z"),
+		"skipped as a duplicate": func(event *message.Message) *message.Message {
+			again := event.CopyWithContext()
+			delay.Message(again, delay.For(time.Hour))
+			return again
+		},
+	} {
+		t.Run(want, func(t *testing.T) {
+			t.Parallel()
+			s := setup(t)
+			publisher := opaque{s.openPublisher(t, newBroker(), outbox.WithDelays())}
+
+			ignoredErr := s.route(t, publisher, func(msg *message.Message) ([]*message.Message, error) {
+				_ = publisher.Publish("orders", build(msg))
+				return nil, nil
+			}, nil)
+			returnedErr := s.route(t, publisher, func(msg *message.Message) ([]*message.Message, error) {
+				return []*message.Message{build(msg)}, nil
+			}, nil)
+
+			require.ErrorContains(t, ignoredErr, want)
+			require.ErrorContains(t, returnedErr, want)
+			require.Zero(t, s.count(t, "idempotency_claim"))
+			require.Zero(t, s.delayed(t))
+		})
+	}
+}
+
+func TestBadDelayPassesWithoutTheOption(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	broker := newBroker()
+	publisher := s.openPublisher(t, broker)
+
+	err := s.route(t, publisher, func(event *message.Message) ([]*message.Message, error) {
+		msg := label(event.Context(), "")
+		msg.Metadata.Set(delay.DelayedUntilKey, "tomorrow")
+		return []*message.Message{msg}, publisher.Publish("labels", msg)
+	}, nil)
+
+	require.NoError(t, err)
+	require.Len(t, broker.messages, 1)
+	require.Equal(t, 1, s.waiting(t))
+}
+
+func TestDelayNeverStopsADeadLetter(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	broker := newBroker()
+	publisher := s.openPublisher(t, broker, outbox.WithDelays())
+	fail := func(*message.Message) ([]*message.Message, error) { return nil, errors.New("out of stock") }
+
+	for _, until := range []string{"tomorrow", "3000-01-01T00:00:00Z"} {
+		require.NoError(t, s.route(t, publisher, fail, func(msg *message.Message) error {
+			msg.Metadata.Set("handler_poisoned", "remind")
+			msg.Metadata.Set(delay.DelayedUntilKey, until)
+			return publisher.Publish("orders", msg)
+		}))
+	}
+
+	require.Len(t, broker.messages, 1)
+	require.Equal(t, 1, s.delayed(t))
+}
+
+func TestDelayWithoutContextDoesNotWaitForItsOwnHandlerForever(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setupWith(t, pgtest.Config(t, 1))
+		publisher := s.openPublisher(t, newBroker(), outbox.WithDelays())
+		onlyConn, err := s.pool.Acquire(t.Context())
+		require.NoError(t, err)
+		defer onlyConn.Release()
+
+		err = publisher.Publish("labels", reminder(context.Background(), time.Hour))
+
+		require.ErrorContains(t, err, "give it the handler's context")
+	})
+}
+
+func TestDelaysNeedTheirPrivilegesAtStartup(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.openPublisher(t, newBroker(), outbox.WithDelays())
+	role, db := s.newRole(t)
+	s.exec(t, "grant usage on schema "+s.schema+" to "+role)
+	s.exec(t, "grant all on {table}, {table}_offset_seq to "+role)
+	s.exec(t, "grant select, insert, delete on {table}_delayed to "+role)
+	open := func() error {
+		_, err := outbox.OpenPublisher(t.Context(), db, newBroker(), outbox.WithSchema(s.schema), outbox.WithDelays())
+		return err
+	}
+
+	require.NoError(t, open())
+	for _, privilege := range []string{"select", "insert", "delete"} {
+		s.exec(t, "revoke "+privilege+" on {table}_delayed from "+role)
+		require.ErrorIs(t, open(), idempotency.ErrSetup, privilege)
+		s.exec(t, "grant "+privilege+" on {table}_delayed to "+role)
+	}
+}

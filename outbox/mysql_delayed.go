@@ -1,0 +1,120 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+)
+
+// mySQLDelayed is the [delayedTable] for MySQL and MariaDB. See [mySQL] for why values are
+// formatted into the statements rather than bound.
+type mySQLDelayed struct {
+	outbox mySQL
+}
+
+func (m mySQL) openDelayed(ctx context.Context, db *sql.DB, cfg config) (delayedTable, error) {
+	d := mySQLDelayed{outbox: m}
+
+	err := execute(ctx, db, cfg.migrationSet.Delayed().Probe(m.schema))
+	if code, _ := drivers.MySQLCode(err); code == sqlstate.NoTable {
+		return nil, migrations.MissingOutboxError(d.tableName())
+	}
+	if err != nil {
+		return nil, asSetupError(ctx, err)
+	}
+	return d, nil
+}
+
+func (d mySQLDelayed) tableName() string {
+	return d.outbox.table + migrations.DelayedSuffix
+}
+
+func (d mySQLDelayed) insert(ctx context.Context, tx any, messages []encodedMessage) (location, error) {
+	sqlTx, err := asMySQLTx(tx)
+	if err != nil {
+		return location{}, err
+	}
+
+	if err := d.outbox.runInsert(ctx, sqlTx, d.buildInsert(messages)); err != nil {
+		return location{}, err
+	}
+
+	return d.outbox.locateInsert(ctx, sqlTx)
+}
+
+func (d mySQLDelayed) insertInOwnTx(ctx context.Context, conn *sql.Conn, messages []encodedMessage) error {
+	return d.outbox.runInsert(ctx, conn, d.buildInsert(messages))
+}
+
+// buildInsert converts the due times to the database's clock, as [delayedTable] explains.
+func (d mySQLDelayed) buildInsert(messages []encodedMessage) string {
+	const row = "(timestamp '%s.5' + interval round(timestampdiff(microsecond, '%s', utc_timestamp(6)) / 1e6) second, %s)"
+
+	now := time.Now().UTC().Format(time.DateTime + ".000000")
+	rows := make([]string, len(messages))
+	for i, msg := range messages {
+		rows[i] = fmt.Sprintf(row, msg.dueAt.UTC().Format(time.DateTime), now, mySQLBytes(msg.envelope))
+	}
+
+	return "insert into " + d.tableName() + " (due_at, envelope) values " + strings.Join(rows, ", ")
+}
+
+func (d mySQLDelayed) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+	return peekOnMySQL(ctx, conn, d.tableName(), d.expand("case when min(due_at) <= {nextCheck} then 1 end"))
+}
+
+// lock borrows the row of the outbox's lease, without taking the lease. Locking the due messages
+// themselves would mean waiting for handlers that haven't committed yet.
+func (d mySQLDelayed) lock(ctx context.Context, q querier) error {
+	var id int
+	return q.QueryRowContext(ctx, d.expand("select id from {table}_lease limit 1 for update")).Scan(&id)
+}
+
+func (d mySQLDelayed) list(ctx context.Context, q querier, limit int) ([]delayedEntry, error) {
+	const query = `select id, length(envelope),
+			timestampdiff(microsecond, '1970-01-01', due_at), timestampdiff(microsecond, '1970-01-01', utc_timestamp(6))
+		from {delayed} force index (due) where due_at <= {nextCheck} order by due_at, id limit %d`
+	return queryDelayedEntries(ctx, q, d.expand(fmt.Sprintf(query, limit)))
+}
+
+func (d mySQLDelayed) move(ctx context.Context, q querier, ids []int64) (offsetRange, error) {
+	// The join forces primary key lookups, as in [mySQL.delete].
+	const (
+		join        = "(%s) batch straight_join {delayed} force index (primary) on {delayed}.id = batch.id"
+		copyQuery   = "insert into {table} (created_at, envelope) select utc_timestamp(6), envelope from %s order by batch.place"
+		deleteQuery = "delete {delayed} from %s"
+	)
+
+	rows := make([]string, len(ids))
+	for i, id := range ids {
+		rows[i] = fmt.Sprintf("select %d as id, %d as place", id, i)
+	}
+	batch := fmt.Sprintf(join, strings.Join(rows, " union all "))
+
+	err := execute(ctx, q, d.expand(fmt.Sprintf(copyQuery, batch)), d.expand(fmt.Sprintf(deleteQuery, batch)))
+	if err != nil {
+		return offsetRange{}, err
+	}
+
+	// Despite its name, last_insert_id returns the first ID of a statement's rows.
+	var offsets offsetRange
+	query := d.expand("select last_insert_id(), max(id) from {table} limit 1")
+	err = q.QueryRowContext(ctx, query).Scan(&offsets.first, &offsets.last)
+	return offsets, err
+}
+
+// expand replaces the placeholders in a statement.
+func (d mySQLDelayed) expand(statement string) string {
+	return tables.Placeholders{
+		"table":     d.outbox.table,
+		"delayed":   d.tableName(),
+		"nextCheck": fmt.Sprintf("utc_timestamp(6) + interval %d second", dueCheckSeconds),
+	}.Expand(statement)
+}

@@ -1,0 +1,133 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+)
+
+// postgreSQLDelayed is the [delayedTable] for PostgreSQL.
+type postgreSQLDelayed struct {
+	outbox postgreSQL
+}
+
+// migratePostgreSQLDelayed creates the table next to the outbox, which isn't always in the first
+// schema of the search path.
+func migratePostgreSQLDelayed(ctx context.Context, db *sql.DB, cfg config) error {
+	schema, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), cfg.schema, cfg.migrationSet)
+	if err != nil {
+		return err
+	}
+
+	tableConfig := tables.Config{Schema: tables.Unquote(schema), Logger: cfg.logger}
+	return cfg.migrationSet.Delayed().Migrate(ctx, tables.PostgreSQL{}, db, tableConfig)
+}
+
+func (p postgreSQL) openDelayed(ctx context.Context, db *sql.DB, cfg config) (delayedTable, error) {
+	schema := tables.Unquote(strings.TrimSuffix(p.table, cfg.migrationSet.Table))
+	if _, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), schema, cfg.migrationSet.Delayed()); err != nil {
+		return nil, err
+	}
+
+	d := postgreSQLDelayed{outbox: p}
+	migrations.CheckCitus(ctx, db, cfg.log(), d.tableName())
+	return d, nil
+}
+
+func (d postgreSQLDelayed) tableName() string {
+	return d.outbox.table + migrations.DelayedSuffix
+}
+
+// pgInsertDelayedQuery stores messages and returns their location. It treats other databases just
+// as [pgInsertQuery] does. $3 is this process's time in microseconds, and [delayedTable] explains
+// the conversion.
+const pgInsertDelayedQuery = `insert into %s (due_at, envelope)
+	select to_timestamp(due + round(date_part('epoch', statement_timestamp()) - $3::bigint / 1e6) + 0.5), envelope
+	from (values %s) message (due, envelope)
+	where (select case when current_database() = $1::text then true
+		else pg_sequence_last_value(pg_get_serial_sequence($2, 'id')::regclass) is not null end)
+	returning ` + pgLocationColumns
+
+func (d postgreSQLDelayed) insert(ctx context.Context, tx any, messages []encodedMessage) (location, error) {
+	query, args := d.buildInsert(messages)
+	return d.outbox.runInsert(ctx, tx, query, args)
+}
+
+func (d postgreSQLDelayed) insertInOwnTx(ctx context.Context, conn *sql.Conn, messages []encodedMessage) error {
+	query, args := d.buildInsert(messages)
+
+	// Reading the result confirms that the query's condition let the messages through.
+	var loc location
+	return conn.QueryRowContext(ctx, query, args...).Scan(&loc.server, &loc.database)
+}
+
+func (d postgreSQLDelayed) buildInsert(messages []encodedMessage) (string, []any) {
+	args := make([]any, 0, 3+2*len(messages))
+	args = append(args, d.outbox.database, d.tableName(), time.Now().UnixMicro())
+
+	rows := make([]string, len(messages))
+	for i, msg := range messages {
+		args = append(args, msg.dueAt.Unix(), msg.envelope)
+		rows[i] = fmt.Sprintf("($%d::bigint, $%d::bytea)", len(args)-1, len(args))
+	}
+
+	return fmt.Sprintf(pgInsertDelayedQuery, d.tableName(), strings.Join(rows, ", ")), args
+}
+
+// peek uses Exec for the same reason as [postgreSQL.peek]. It compares the time outside the
+// subquery, so that the planner uses the index no matter how many messages it expects to be due.
+func (d postgreSQLDelayed) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+	const query = `select 1 where pg_is_in_recovery()
+		or (select due_at from {delayed} order by due_at limit 1) <= {nextCheck}`
+	return execAffected(ctx, conn, d.expand(query))
+}
+
+func (d postgreSQLDelayed) lock(ctx context.Context, q querier) error {
+	_, err := q.ExecContext(ctx, pgLockQuery, d.tableName())
+	return err
+}
+
+func (d postgreSQLDelayed) list(ctx context.Context, q querier, limit int) ([]delayedEntry, error) {
+	const query = `select id, octet_length(envelope),
+			(date_part('epoch', due_at) * 1e6)::bigint, (date_part('epoch', statement_timestamp()) * 1e6)::bigint
+		from {delayed} where due_at <= {nextCheck} order by due_at, id limit $1`
+	return queryDelayedEntries(ctx, q, d.expand(query), limit)
+}
+
+// pgMoveQuery moves the messages whose IDs are in the comma-separated list $1. It fills in the same
+// columns as [pgInsertQuery].
+const pgMoveQuery = `with due as (
+		delete from {delayed} where id = any (array(select unnest(string_to_array($1::text, ',')::bigint[])))
+		returning id, due_at, envelope
+	), moved as (
+		insert into {table} (uuid, payload, metadata, transaction_id)
+		select gen_random_uuid(), {payload}, '{}', pg_current_xact_id() from due order by due_at, id
+		returning "offset"
+	)
+	select min("offset"), max("offset") from moved`
+
+func (d postgreSQLDelayed) move(ctx context.Context, q querier, ids []int64) (offsetRange, error) {
+	var offsets offsetRange
+	err := q.QueryRowContext(ctx, d.expand(pgMoveQuery), joinInts(ids)).Scan(&offsets.first, &offsets.last)
+	return offsets, err
+}
+
+// expand replaces the placeholders in a statement.
+func (d postgreSQLDelayed) expand(statement string) string {
+	payload := "envelope"
+	if d.outbox.payloadType != "bytea" {
+		payload = "convert_from(envelope, 'UTF8')::" + d.outbox.payloadType
+	}
+
+	return tables.Placeholders{
+		"table":     d.outbox.table,
+		"delayed":   d.tableName(),
+		"payload":   payload,
+		"nextCheck": fmt.Sprintf("statement_timestamp() + interval '%d second'", dueCheckSeconds),
+	}.Expand(statement)
+}
