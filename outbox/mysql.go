@@ -176,6 +176,7 @@ func peekOnMySQL(ctx context.Context, conn *sql.Conn, table, aggregate string) (
 		hasAutocommit bool
 		readOnly      string
 	)
+	//nolint:gosec // The aggregate is our own SQL, and the table's name is quoted.
 	query := fmt.Sprintf("select %s, @@autocommit, @@read_only from %s limit 1", aggregate, table)
 	err := conn.QueryRowContext(ctx, query).Scan(&value, &hasAutocommit, &readOnly)
 

@@ -224,6 +224,8 @@ func isDeadLetterAfterHandler(ctx context.Context, msg *message.Message) bool {
 
 // publishDeadLetter is like Publish, but sends all the messages to the broker if the transactional
 // ones can't be stored.
+//
+//nolint:contextcheck // Each message has its own context.
 func (p *Publisher) publishDeadLetter(
 	ctx context.Context, topic string, all, transactional, direct []*message.Message,
 ) error {

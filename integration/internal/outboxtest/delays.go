@@ -11,7 +11,6 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -65,7 +64,9 @@ func testDelayCommitsWithItsHandler(t *testing.T, d dbtest.Driver) {
 	broker := NewBroker()
 	broker.Refuse = func(msg *message.Message) error {
 		dueAt, err := time.Parse(time.RFC3339Nano, msg.Metadata.Get("due"))
-		assert.False(t, time.Now().Before(dueAt), "message %s is early", msg.UUID)
+		if time.Now().Before(dueAt) {
+			t.Errorf("message %q is early", msg.UUID)
+		}
 		return err
 	}
 	t.Cleanup(func() { require.NoError(t, store.DB().Close()) })
