@@ -31,7 +31,9 @@ func (w *Warning) Check(logger watermill.LoggerAdapter, support Support, topic s
 		if w.isLogged.CompareAndSwap(false, true) {
 			const text = "idempotency: a delayed message is being sent immediately, because Kafka and RabbitMQ " +
 				"ignore delays; publish it through an outbox with outbox.WithDelays"
-			logs.To(logger).Warn(text, "topic", topic, "message_uuid", msg.UUID, "delayed_until", d.until)
+
+			// Watermill's loggers have no warning level, so a warning would pass for information.
+			logs.To(logger).Error(text, "topic", topic, "message_uuid", msg.UUID, "delayed_until", d.until)
 		}
 		return
 	}
