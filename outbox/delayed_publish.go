@@ -13,14 +13,17 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 )
 
-// ownTxTimeout limits the wait to store a delayed message that has no transaction. Its publisher
-// may be a handler that forgot to pass its context, and that is itself holding SQLite's write lock
-// or the pool's last connection.
+// ownTxTimeout limits the wait to store a delayed message that has no transaction. The message may
+// come from a handler's goroutine, while that handler holds SQLite's write lock or the pool's last
+// connection.
 const ownTxTimeout = 30 * time.Second
 
-// dueAt checks a message's delay and returns when the message is due. It returns the zero time if
-// the outbox shouldn't hold the message back.
-func (o *Outbox) dueAt(topic string, msg *message.Message) (time.Time, error) {
+var errDelayWithoutContext = errors.New("a handler's delayed message needs the handler's context; " +
+	"call SetContext, or use CopyWithContext instead of Copy")
+
+// checkDelay returns when a message is due, or an error if it can't be delayed. It returns the zero
+// time if the outbox shouldn't hold the message back.
+func (o *Outbox) checkDelay(topic string, msg *message.Message) (time.Time, error) {
 	if !o.hasDelays() {
 		return time.Time{}, nil
 	}
@@ -30,17 +33,19 @@ func (o *Outbox) dueAt(topic string, msg *message.Message) (time.Time, error) {
 		return time.Time{}, nil
 	}
 
-	dueAt, err := delay.DueAt()
 	if isDeadLetterAfterHandler(msg.Context(), msg) {
 		// A dead letter has to go out even if its delay is invalid, which may be why it failed.
 		// Its event has no claim, so it may also return to its own topic.
+		dueAt, _ := delay.DueAt()
 		return dueAt, nil
 	}
+
+	dueAt, err := delay.DueAt()
 	if err != nil {
 		return time.Time{}, fmt.Errorf("message %q: %w", msg.UUID, err)
 	}
 
-	if id, isOwn := handlerctx.From(msg.Context()).OwnEventID(topic, msg); isOwn {
+	if id, isOwn := handlerctx.Origin(msg.Context()).OwnEventID(topic, msg); isOwn {
 		return time.Time{}, fmt.Errorf("handler delayed its own event %q to its own topic, "+
 			"where it would be skipped as a duplicate; give the message a new event ID with OutgoingID", id)
 	}
@@ -57,7 +62,7 @@ func (o *Outbox) splitByDelay(
 	}
 
 	for _, msg := range messages {
-		dueAt, err := o.dueAt(topic, msg)
+		dueAt, err := o.checkDelay(topic, msg)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -105,7 +110,7 @@ func (o *Outbox) storeInOwnTx(ctx context.Context, messages []encodedMessage) er
 func (o *Outbox) insertDelayed(ctx context.Context, tx any, messages []encodedMessage) error {
 	loc, err := o.delayed.insert(ctx, tx, messages)
 	if err != nil {
-		return err
+		return fmt.Errorf("store a message in %s for WithDelays: %w", o.delayed.tableName(), err)
 	}
 
 	o.checkLocation(ctx, loc)

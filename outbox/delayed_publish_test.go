@@ -22,7 +22,7 @@ func reminder(ctx context.Context, after time.Duration) *message.Message {
 	return label(delay.WithContext(ctx, delay.For(after)), "reminder")
 }
 
-// count returns the number of rows in one of the service's tables.
+// count returns the number of rows in one of the service's tables, which a condition may follow.
 func (s *service) count(t *testing.T, table string) int {
 	t.Helper()
 	var rows int
@@ -104,7 +104,7 @@ func TestOnlyFutureDelaysWait(t *testing.T) {
 		publish := func(ctx context.Context) error {
 			// A copy of an incoming message can have an old delay as well as a new one.
 			copied := reminder(ctx, time.Hour)
-			delay.Message(copied, delay.For(-time.Hour))
+			delay.Message(copied, delay.For(time.Nanosecond))
 			zero := label(delay.WithContext(ctx, delay.Delay{}), "")
 
 			return publisher.Publish("labels",
@@ -118,6 +118,7 @@ func TestOnlyFutureDelaysWait(t *testing.T) {
 		require.NoError(t, publish(t.Context()))
 		require.Len(t, broker.messages, 4)
 		require.Equal(t, 4, s.delayed(t))
+		require.Equal(t, 4, s.count(t, "idempotency_outbox_delayed where due_at > now() + interval '30 minutes'"))
 	})
 }
 
@@ -161,7 +162,7 @@ func TestBadDelayFailsTheAttempt(t *testing.T) {
 
 	for want, build := range map[string]func(event *message.Message) *message.Message{
 		`can't read the due time "tomorrow"`: withMetadata(delay.DelayedUntilKey, "tomorrow"),
-		`can't read the due time ""`:         withMetadata(delay.DelayedForKey, "1h"),
+		"is missing":                         withMetadata(delay.DelayedForKey, "1h"),
 		"can't store the due time":           withMetadata(delay.DelayedUntilKey, "9999-12-31T23:59:59Z"),
 		"skipped as a duplicate": func(event *message.Message) *message.Message {
 			again := event.CopyWithContext()
@@ -223,7 +224,58 @@ func TestDelayNeverStopsADeadLetter(t *testing.T) {
 	}
 
 	require.Len(t, broker.messages, 1)
-	require.Equal(t, 1, s.delayed(t))
+
+	// DelayOnError needs the metadata for its backoff.
+	require.Equal(t, 1, s.count(t, "idempotency_outbox_delayed where envelope like '%_watermill_delayed%'"))
+}
+
+func TestDelayedCopyNeedsTheHandlersContext(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	publisher := s.openPublisher(t, newBroker(), outbox.WithDelays())
+
+	err := s.route(t, publisher, func(msg *message.Message) ([]*message.Message, error) {
+		again := msg.Copy()
+		delay.Message(again, delay.For(time.Hour))
+		return nil, publisher.Publish("orders", again)
+	}, nil)
+
+	require.ErrorContains(t, err, "CopyWithContext")
+	require.Zero(t, s.delayed(t))
+}
+
+func TestCallbackCannotDelayItsOwnEvent(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	publisher := s.openPublisher(t, newBroker(), outbox.WithDelays())
+	var publishErr error
+
+	err := s.route(t, publisher, func(msg *message.Message) ([]*message.Message, error) {
+		return nil, idempotency.AfterCommit(msg.Context(), func(ctx context.Context) error {
+			again := reminder(ctx, time.Hour)
+			again.UUID = msg.UUID
+			publishErr = publisher.Publish("orders", again)
+			return nil
+		})
+	}, nil)
+
+	require.NoError(t, err)
+	require.ErrorContains(t, publishErr, "skipped as a duplicate")
+}
+
+func TestReturnedDelayWithBinaryMetadataFailsBeforeTheCommit(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	publisher := s.openPublisher(t, newBroker(), outbox.WithDelays())
+
+	err := s.route(t, publisher, func(event *message.Message) ([]*message.Message, error) {
+		msg := reminder(event.Context(), time.Hour)
+		msg.Metadata.Set("binary", "\xff")
+		return []*message.Message{msg}, nil
+	}, nil)
+
+	require.ErrorContains(t, err, "not UTF-8")
+	require.Zero(t, s.count(t, "idempotency_claim"))
 }
 
 func TestDelayWithoutContextDoesNotWaitForItsOwnHandlerForever(t *testing.T) {

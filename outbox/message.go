@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"time"
-	"unicode/utf8"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -13,6 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
@@ -65,7 +65,7 @@ func encodeMessage(topic string, msg *message.Message, dueAt time.Time) (encoded
 	}
 
 	// The JSON encoder would silently replace invalid bytes.
-	if !hasValidUTF8(topic, msg) {
+	if !event.HasValidUTF8(topic, msg) {
 		return encodedMessage{}, fmt.Errorf("topic, UUID or metadata of message %q is not UTF-8; encode it", msg.UUID)
 	}
 
@@ -80,23 +80,14 @@ func encodeMessage(topic string, msg *message.Message, dueAt time.Time) (encoded
 		envelope.Metadata = withTrace(msg.Context(), envelope.Metadata)
 	}
 
-	// Once the outbox has served a delay, nothing downstream should apply it again.
-	if !dueAt.IsZero() {
+	// Once the outbox has served a delay, nothing downstream should apply it again. A dead letter
+	// is the exception, because Watermill's DelayOnError bases each delay on the previous one.
+	if !dueAt.IsZero() && !isDeadLetterAfterHandler(msg.Context(), msg) {
 		delays.Remove(envelope.Metadata)
 	}
 
 	encoded, err := json.Marshal(envelope)
 	return encodedMessage{envelope: encoded, dueAt: dueAt}, err
-}
-
-// hasValidUTF8 reports whether the topic and the message's UUID and metadata are all valid UTF-8.
-func hasValidUTF8(topic string, msg *message.Message) bool {
-	for key, value := range msg.Metadata {
-		if !utf8.ValidString(key) || !utf8.ValidString(value) {
-			return false
-		}
-	}
-	return utf8.ValidString(topic) && utf8.ValidString(msg.UUID)
 }
 
 // decodeMessage is the inverse of encodeMessage.

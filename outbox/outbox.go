@@ -75,7 +75,7 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	}
 	if o.hasDelays() {
 		if err := o.delayed.dryRun(ctx, o); err != nil {
-			return nil, fmt.Errorf("outbox: New: WithDelays needs SELECT, INSERT and DELETE on %s: %w",
+			return nil, fmt.Errorf("outbox: New: check SELECT, INSERT and DELETE on %s for WithDelays: %w",
 				o.delayed.tableName(), asSetupError(ctx, err))
 		}
 	}

@@ -71,8 +71,8 @@ func (o *Outbox) store(ctx context.Context, findTx txFinder, topic string, messa
 			return invalidMessageError{err: err}
 		}
 
-		// This isn't an invalidMessageError, so that the attempt fails even if the handler ignores it.
-		dueAt, err := o.dueAt(topic, msg)
+		// An invalidMessageError would let a handler that ignores it commit without the message.
+		dueAt, err := o.checkDelay(topic, msg)
 		if err != nil {
 			return err
 		}

@@ -232,30 +232,31 @@ func (p *Publisher) publishDeadLetter(
 	// Don't report a failure to the middleware, since there's no attempt left to roll back.
 	if err := p.outbox.store(ctx, innermostTx, topic, transactional); err != nil {
 		// The leftover transaction is unusable, but the dead letter still has to go out.
-		return p.sendOrDelay(topic, all)
+		return p.publishDirectly(topic, all)
 	}
 	p.logIfIdle()
 
 	return p.publishDirectly(topic, direct)
 }
 
-// publishDirectly publishes messages that have no transaction.
+// publishDirectly publishes messages that have no transaction. They go straight to the broker,
+// except for those that have to wait.
 func (p *Publisher) publishDirectly(topic string, messages []*message.Message) error {
 	if len(messages) == 0 {
 		return nil
 	}
 
-	// If the caller is a handler, it has probably forgotten to set the messages' context.
-	unjoined.NoteMessage(handlerctx.NoMessageContext)
-	return p.sendOrDelay(topic, messages)
-}
-
-// sendOrDelay sends messages straight to the broker, except for those that have to wait.
-func (p *Publisher) sendOrDelay(topic string, messages []*message.Message) error {
 	immediate, delayed, err := p.outbox.splitByDelay(topic, messages)
 	if err != nil {
 		return wrapStoreError(topic, err)
 	}
+
+	// If the caller is a handler, it has probably forgotten to set the messages' context. A delayed
+	// message would then escape both the handler's rollback and the check of its event ID.
+	if len(delayed) > 0 && unjoined.RefuseMessage() {
+		return wrapStoreError(topic, errDelayWithoutContext)
+	}
+	unjoined.NoteMessage(handlerctx.NoMessageContext)
 
 	// The broker goes first, or each retry during a broker outage would store the delayed messages
 	// again.

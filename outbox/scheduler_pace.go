@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -18,19 +19,23 @@ const (
 	maxDueBatch  = 1000
 	maxDueGrowth = 8
 
+	// stalledDueBatch is the size of a batch that follows a stalled one. It's a compromise between
+	// getting past many rejected messages and not flooding the outbox during a broker outage.
+	stalledDueBatch = 100
+
 	// minProgressInterval is the shortest time between two checks on a batch's progress.
 	minProgressInterval = 15 * time.Millisecond
 
-	// A batch has stalled if none of its messages has left the outbox for this long. A keyed
+	// A batch has stalled if no message has left the outbox for this long. A keyed
 	// forwarder deletes messages as it goes, while a sequential one does so when its lease ends.
 	keyedStallTime      = time.Second
 	sequentialStallTime = leaseDuration
 )
 
 // burstPacer keeps a burst of due messages from crowding out immediate ones, which have to wait for
-// whatever is already in the outbox. It allows one batch there at a time, and fits the size of the
-// batches to the broker's speed. It watches the table rather than the forwarder, because another
-// instance may be doing the forwarding.
+// whatever is already in the outbox. While the broker is healthy, it allows one batch there at a
+// time, and fits the size of the batches to the broker's speed. It watches the table rather than the
+// forwarder, because another instance may be doing the forwarding.
 type burstPacer struct {
 	outbox *Outbox
 
@@ -39,6 +44,9 @@ type burstPacer struct {
 
 	// fastest is the shortest time that any batch in this burst has spent in the outbox.
 	fastest time.Duration
+
+	// hasStalled is set if the previous batch is still in the outbox, and may hold up this one.
+	hasStalled bool
 }
 
 func newBurstPacer(o *Outbox) *burstPacer {
@@ -46,7 +54,7 @@ func newBurstPacer(o *Outbox) *burstPacer {
 }
 
 // waitForRoom waits until the next batch may follow moved, and chooses its size. It returns false
-// if the outbox is blocked.
+// if an outbox without ordering keys has stalled, since no further message could get through.
 func (p *burstPacer) waitForRoom(ctx context.Context, moved moveResult) (bool, error) {
 	hasKeys := p.outbox.orderingKey != nil
 	stallTime := sequentialStallTime
@@ -55,76 +63,109 @@ func (p *burstPacer) waitForRoom(ctx context.Context, moved moveResult) (bool, e
 	}
 
 	startedAt := time.Now()
-	isForwarded, err := p.waitUntilForwarded(ctx, moved, stallTime)
+	remaining, err := p.waitUntilForwarded(ctx, moved, stallTime)
+	if err != nil {
+		return false, err
+	}
+
+	hasRecovered := p.hasStalled && remaining == 0
+	p.hasStalled = remaining > 0
 
 	switch {
-	case err != nil:
-		return false, err
-	case isForwarded:
+	case hasRecovered:
+		// This batch may have waited behind others, so its time says nothing about the broker.
+		p.batchSize = minDueBatch
+		return true, nil
+	case !p.hasStalled:
 		p.resize(moved.count, time.Since(startedAt))
 		return true, nil
 	case hasKeys:
-		// Rejected messages must not block other ordering keys. A larger batch makes up for the
-		// time that they have cost.
-		p.batchSize = min(maxDueGrowth*moved.count, maxDueBatch)
+		// Rejected messages must not block other ordering keys. If most of the batch went out, a
+		// larger one makes up for the time that the rest have cost.
+		forwarded := moved.count - remaining
+		p.batchSize = min(max(2*forwarded, stalledDueBatch), maxDueBatch)
 		return true, nil
 	default:
 		return false, nil
 	}
 }
 
-// waitUntilForwarded returns true once a batch has left the outbox, or false if it stalls.
-func (p *burstPacer) waitUntilForwarded(ctx context.Context, moved moveResult, stallTime time.Duration) (bool, error) {
+// waitUntilForwarded waits until a batch has left the outbox or has stalled, and returns how many of
+// its messages remain.
+func (p *burstPacer) waitUntilForwarded(ctx context.Context, moved moveResult, stallTime time.Duration) (int, error) {
 	startedAt := time.Now()
 	progressedAt := startedAt
-	previous := moved.count
+	var previous batchProgress
 
 	for time.Since(progressedAt) < stallTime {
 		// The checks become less frequent as the wait gets longer.
 		interval := max(time.Since(startedAt)/4, minProgressInterval)
 		if !wait.Sleep(ctx, min(interval, dueCheckInterval)) {
-			return false, ctx.Err()
+			return 0, ctx.Err()
 		}
 
-		remaining, err := p.countRemaining(ctx, moved)
-		if err != nil {
-			return false, err
-		}
-		if remaining == 0 {
-			return true, nil
+		current, err := p.readProgress(ctx, moved)
+		if err != nil || current.remaining == 0 {
+			return 0, err
 		}
 
-		if remaining < previous {
-			previous = remaining
+		if current.remaining != previous.remaining || !slices.Equal(current.ahead, previous.ahead) {
+			previous = current
 			progressedAt = time.Now()
 		}
 	}
 
-	return false, nil
+	return previous.remaining, nil
 }
 
-// countRemaining returns how many of a batch's messages are still in the outbox.
-func (p *burstPacer) countRemaining(ctx context.Context, moved moveResult) (int, error) {
+// batchProgress is the part of the outbox that changes while a batch is on its way out.
+type batchProgress struct {
+	// remaining is the number of the batch's own messages.
+	remaining int
+
+	// ahead lists the first messages in front of the batch. It's only read after a stall, so that
+	// a batch that's waiting its turn while the broker recovers doesn't count as another stall.
+	ahead []entry
+}
+
+func (p *burstPacer) readProgress(ctx context.Context, moved moveResult) (batchProgress, error) {
 	ctx, cancel := withPollGrace(ctx)
 	defer cancel()
 
-	after := moved.offsets.first.Int64 - 1
-	entries, err := queryInTx(ctx, p.outbox, func(ctx context.Context, q querier) ([]entry, error) {
-		return p.outbox.dialect.list(ctx, q, after, moved.offsets.last.Int64, moved.count)
+	beforeBatch := moved.offsets.first.Int64 - 1
+	return queryInTx(ctx, p.outbox, func(ctx context.Context, q querier) (batchProgress, error) {
+		own, err := p.outbox.dialect.list(ctx, q, beforeBatch, moved.offsets.last.Int64, moved.count)
+		if err != nil {
+			return batchProgress{}, err
+		}
+
+		progress := batchProgress{remaining: len(own)}
+		if p.hasStalled {
+			progress.ahead, err = p.outbox.dialect.list(ctx, q, 0, beforeBatch, pageSize)
+		}
+		return progress, err
 	})
-	return len(entries), err
 }
 
 // resize chooses the next batch's size, given how long it took to forward count messages.
 func (p *burstPacer) resize(count int, elapsed time.Duration) {
+	// If a larger batch is slow and yet beats the first by far, something must have held up the
+	// first. Measure a small one again, or slow batches would become the standard.
+	needsNewBaseline := count > minDueBatch && elapsed > targetHoldUp && elapsed < p.fastest-targetHoldUp
 	p.fastest = min(p.fastest, elapsed)
+	if needsNewBaseline {
+		p.batchSize = minDueBatch
+		return
+	}
+
 	growth := float64(targetHoldUp) / float64(elapsed)
 
 	// With a distant database or a backlog, even the smallest batch can miss the target, and due
-	// messages would fall further and further behind. So a batch may also grow, more cautiously,
-	// until it takes targetHoldUp longer than the fastest one.
-	extraTime := max(elapsed-p.fastest, targetHoldUp/2)
-	cautiousGrowth := float64(targetHoldUp) / float64(extraTime)
+	// messages would fall further and further behind. So a batch may also grow, by doubling at most,
+	// until it takes noticeably longer than the fastest one.
+	allowance := max(targetHoldUp, p.fastest/2)
+	extraTime := max(elapsed-p.fastest, allowance/2)
+	cautiousGrowth := float64(allowance) / float64(extraTime)
 
 	growth = min(max(growth, cautiousGrowth), maxDueGrowth)
 	size := int(growth * float64(count))

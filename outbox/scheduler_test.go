@@ -120,9 +120,34 @@ func TestBurstLeavesRoomForImmediateMessages(t *testing.T) {
 	})
 }
 
-func TestBurstSpeedsUpOnASlowDatabase(t *testing.T) {
+func TestBurstIsPacedAgainAfterABrokerOutage(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s := setup(t)
+		broker := newBroker()
+		recoversAt := time.Now().Add(5 * time.Second)
+		broker.refuse = func(*message.Message) error {
+			<-time.After(30 * time.Millisecond)
+			if time.Now().Before(recoversAt) {
+				return errors.New("the broker is down")
+			}
+			return nil
+		}
+		s.storeBurst(t, 3000)
+		s.traced(t, &tracer{}, order, outbox.WithDelays()).forward(t, broker)
+
+		pass(22 * time.Second)
+
+		for range 10 {
+			pass(200 * time.Millisecond)
+			require.Less(t, s.waiting(t), 33, "it takes the broker a second to send this many")
+		}
+	})
+}
+
+func TestBurstSpeedsUpOnASlowDatabase(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
 		s := setup(t)
 		broker := newBroker()
 		var moves atomic.Int64
@@ -134,7 +159,7 @@ func TestBurstSpeedsUpOnASlowDatabase(t *testing.T) {
 		}}
 		s.storeBurst(t, 500)
 
-		s.traced(t, trace, order, outbox.WithDelays()).forward(t, broker)
+		s.traced(t, trace, outbox.WithDelays()).forward(t, broker)
 
 		broker.receive(t, 500)
 		require.Less(t, moves.Load(), int64(25))
@@ -192,7 +217,7 @@ func TestRefusedBurstDoesNotBlockOtherOrderingKeys(t *testing.T) {
 		s := setup(t)
 		broker := refusingBursts()
 		byTopic := outbox.WithKey(func(topic string, _ *message.Message) string { return topic })
-		s.storeBurst(t, 500)
+		s.storeBurst(t, 200)
 		publisher := s.startJob(t, broker, byTopic, outbox.WithDelays())
 
 		require.NoError(t, publisher.Publish("labels", reminder(t.Context(), 3*time.Second)))

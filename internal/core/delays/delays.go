@@ -23,16 +23,13 @@ type Delay struct {
 
 // Of returns the delay in a message's metadata or context.
 //
-// As in Watermill, the metadata takes precedence. The exception is a delay that's already over,
-// because a handler that copies an incoming message inherits the delay that it arrived with.
+// As in Watermill, the metadata takes precedence. It has to name a future time, though, because a
+// handler that copies an incoming message inherits the delay that the message arrived with.
 func Of(msg *message.Message) Delay {
 	inMetadata := fromMetadata(msg.Metadata)
-	if inMetadata.IsPending() {
-		return inMetadata
-	}
-
 	inContext := fromMetadata(compat.DelayMetadata(msg.Context()))
-	if inContext.IsSet() {
+
+	if inContext.IsSet() && !inMetadata.endsInFuture() {
 		return inContext
 	}
 	return inMetadata
@@ -63,6 +60,11 @@ func (d Delay) DueAt() (time.Time, error) {
 		return time.Time{}, nil
 	}
 
+	if d.until == "" {
+		return time.Time{}, fmt.Errorf("the due time in metadata %q is missing; "+
+			"set it with delay.Message or delay.WithContext", delay.DelayedUntilKey)
+	}
+
 	until, err := time.Parse(time.RFC3339, d.until)
 	if err != nil {
 		return time.Time{}, fmt.Errorf("can't read the due time %q in metadata %q; "+
@@ -76,11 +78,13 @@ func (d Delay) DueAt() (time.Time, error) {
 
 	// Watermill drops the fraction of a second, so the real time may be up to a second later.
 	dueAt := until.Truncate(time.Second).Add(time.Second)
+	if !time.Now().Before(dueAt) {
+		return time.Time{}, nil
+	}
 
-	now := time.Now()
-	hasPassed := !now.Before(dueAt)
-	wasDueWhenSet := !now.Before(until) && d.isInstant()
-	if hasPassed || wasDueWhenSet {
+	// There's no need to wait out that second for a delay that was over from the start, such as
+	// delay.For(0).
+	if d.isInstant() && !d.endsInFuture() {
 		return time.Time{}, nil
 	}
 	return dueAt, nil
@@ -90,6 +94,11 @@ func (d Delay) DueAt() (time.Time, error) {
 func (d Delay) SetIn(metadata message.Metadata) {
 	metadata.Set(delay.DelayedUntilKey, d.until)
 	metadata.Set(delay.DelayedForKey, d.duration)
+}
+
+func (d Delay) endsInFuture() bool {
+	until, err := time.Parse(time.RFC3339, d.until)
+	return err == nil && until.After(time.Now())
 }
 
 // isInstant reports whether the delay's duration is zero or negative.

@@ -42,6 +42,7 @@ func (c *Context) RunAfterCommit(
 
 	deadline := time.Now().Add(timeout)
 	ctx = WithScope(context.WithoutCancel(ctx), Committed)
+	ctx = context.WithValue(ctx, callbackOwnerKey{}, c)
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 
@@ -55,6 +56,19 @@ func (c *Context) RunAfterCommit(
 	// Check the clock rather than ctx.Err, because a socket with the same deadline may time out
 	// just before ctx does.
 	return time.Until(deadline) <= 0
+}
+
+// callbackOwnerKey finds the *[Context] of the handler that registered an [AfterCommit] callback.
+type callbackOwnerKey struct{}
+
+// Origin is like [From], but also finds the handler from the context of an [AfterCommit] callback.
+func Origin(ctx context.Context) *Context {
+	if c := From(ctx); c != nil {
+		return c
+	}
+
+	c, _ := ctx.Value(callbackOwnerKey{}).(*Context)
+	return c
 }
 
 // Waker is something that waits for commits, such as the outbox's forwarder. Implementations must

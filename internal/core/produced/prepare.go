@@ -62,7 +62,7 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 
 	stored := copiesToStore(produced, topic)
 	if from.honorsDelays() {
-		if err := prepareDelays(stored); err != nil {
+		if err := prepareDelays(topic, stored); err != nil {
 			return nil, err
 		}
 	}
@@ -71,7 +71,7 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 
 // prepareDelays records the delay that the outbox will apply to each message, and fails if the
 // outbox would refuse one. After the commit, it would be too late to correct the message.
-func prepareDelays(stored []*message.Message) error {
+func prepareDelays(topic string, stored []*message.Message) error {
 	for i, msg := range stored {
 		delay := delays.Of(msg)
 		if !delay.IsSet() {
@@ -81,6 +81,11 @@ func prepareDelays(stored []*message.Message) error {
 		if _, err := delay.DueAt(); err != nil {
 			return fmt.Errorf("returned message %d: %w", i, err)
 		}
+		if delay.IsPending() && !event.HasValidUTF8(topic, msg) {
+			return fmt.Errorf("returned message %d can't be delayed, because its topic, UUID or metadata "+
+				"is not UTF-8; encode it", i)
+		}
+
 		delay.SetIn(msg.Metadata)
 	}
 	return nil

@@ -135,14 +135,22 @@ func NoteMessage(miss handlerctx.Miss) {
 	})
 }
 
-// noteByStack searches the stack for a watched handler, and adds an operation to that handler's
-// findings. It calls describe only if it finds a handler, so that other statements aren't parsed.
-func noteByStack(describe func() operation) (isInHandler bool) {
-	isSampled := takeSample()
-	if !isSampled {
-		return false
-	}
+// RefuseMessage reports whether a handler is publishing a message that lacks the handler's context,
+// and if so records the refusal. Its result affects the caller, so it never relies on sampling.
+func RefuseMessage() bool {
+	return searchStack(func() operation {
+		return operation{isMessage: true, miss: handlerctx.RefusedWithoutContext}
+	})
+}
 
+// noteByStack calls searchStack for a sample of operations.
+func noteByStack(describe func() operation) (isInHandler bool) {
+	return takeSample() && searchStack(describe)
+}
+
+// searchStack searches the stack for a watched handler, and adds an operation to that handler's
+// findings. It calls describe only if it finds a handler, so that other statements aren't parsed.
+func searchStack(describe func() operation) (isInHandler bool) {
 	var buffer [maxDepth]uintptr
 	depth := runtime.Callers(skipToCaller, buffer[:])
 	callers := buffer[:depth]
@@ -178,7 +186,7 @@ func addFinding(op operation, callers []uintptr) {
 	}
 
 	if _, isKnown := found[op]; !isKnown {
-		// Without the copy, noteByStack's buffer would escape to the heap on every search.
+		// Without the copy, searchStack's buffer would escape to the heap on every search.
 		found[op] = userLocation(slices.Clone(callers))
 	}
 
