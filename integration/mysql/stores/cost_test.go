@@ -28,6 +28,10 @@ func TestCost(t *testing.T) {
 		t.Parallel()
 		meterMySQL(t, options).Grow(t)
 	})
+	t.Run("DelayedStats", func(t *testing.T) {
+		t.Parallel()
+		meterMySQL(t, options).DelayedStats(t)
+	})
 	t.Run("Outboxes", func(t *testing.T) {
 		t.Parallel()
 		meterMySQL(t, options).Outboxes(t)

@@ -8,12 +8,14 @@ import (
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
 // outboxTableName matches the table names that package outbox creates. None of them need quoting.
 var outboxTableName = regexp.MustCompile(`^idempotency_([a-z0-9_]{1,32}_)?outbox$`)
 
-// outbox is an outbox table, as described by the database's catalog.
+// outbox is an outbox table, or its table of delayed messages, as described by the database's
+// catalog.
 type outbox struct {
 	// schemaPrefix is the quoted schema, followed by a dot.
 	schemaPrefix string
@@ -30,6 +32,9 @@ type outbox struct {
 	// hasLocalTime is true if created_at is in the session's time zone rather than UTC, as it is in
 	// watermill-sql's table. It's only set on PostgreSQL.
 	hasLocalTime bool
+
+	// delayed is the outbox's table of delayed messages, or nil if it has none.
+	delayed *outbox
 }
 
 // FullName returns a name that identifies an outbox no matter which schema the store is in.
@@ -85,9 +90,22 @@ func (t *Tables) discover(ctx context.Context) ([]outbox, error) {
 		return nil, tables.WrapError("find the outboxes", err)
 	}
 
+	linkDelayedTables(boxes)
 	boxes = slices.DeleteFunc(boxes, func(box outbox) bool { return !outboxTableName.MatchString(box.table) })
 	slices.SortFunc(boxes, func(a, b outbox) int { return strings.Compare(a.name(), b.name()) })
 	return boxes, nil
+}
+
+// linkDelayedTables points each outbox to its table of delayed messages, if that was found too.
+func linkDelayedTables(found []outbox) {
+	byName := make(map[string]*outbox)
+	for _, table := range found {
+		byName[table.qualifiedTable()] = &table
+	}
+
+	for i, box := range found {
+		found[i].delayed = byName[box.qualifiedTable()+migrations.DelayedSuffix]
+	}
 }
 
 func (t *Tables) discoverOnPostgreSQL(ctx context.Context) ([]outbox, error) {
@@ -122,7 +140,7 @@ func (t *Tables) discoverOnMySQL(ctx context.Context) ([]outbox, error) {
 	if isVitess {
 		database = withoutTabletType(database)
 	}
-	own, err := t.discoverInStoreSchema(ctx, "show tables from "+database+" like 'idempotency%outbox'")
+	own, err := t.discoverInStoreSchema(ctx, "show tables from "+database+" like 'idempotency%outbox%'")
 	if err != nil {
 		return nil, err
 	}

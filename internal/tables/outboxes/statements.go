@@ -13,8 +13,8 @@ const (
 // Statements holds the SQL for one dialect. Outboxes can be created and dropped at any time, so
 // placeholders such as {table} are filled in on every call.
 type Statements struct {
-	// findOutboxes searches the catalog for outbox tables. Its arguments and columns depend on the
-	// dialect.
+	// findOutboxes searches the catalog for outboxes and their tables of delayed messages. Its
+	// arguments and columns depend on the dialect.
 	findOutboxes string
 
 	// firstMessages returns the number and creation time of the first $1 messages.
@@ -29,6 +29,10 @@ type Statements struct {
 
 	// discardMessage deletes the message with number $1 and stamp $2.
 	discardMessage string
+
+	// nextDelayed returns the ID and due time of the first delayed message, the database's time,
+	// and the number of delayed messages, up to $1. It returns no row if there are none.
+	nextDelayed string
 
 	// beforeRead configures the transaction that a query runs in. It's only set on PostgreSQL.
 	beforeRead string
@@ -45,6 +49,12 @@ type Statements struct {
 	insertColumns string
 }
 
+// countAndFirstDelayed ends nextDelayed in every dialect. The count is ordered so that it too reads
+// only the start of the index, rather than rows with their envelopes.
+const countAndFirstDelayed = `
+		(select count(*) from (select id from {table} order by due_at, id limit $1) counted)
+		from {table} order by due_at, id limit 1`
+
 var postgreSQLStatements = Statements{
 	findOutboxes: findOnPostgreSQL,
 
@@ -60,6 +70,8 @@ var postgreSQLStatements = Statements{
 
 	readMessage: `select "offset", to_json(created_at at time zone {zone}), payload, ` + PostgreSQLStamp + `
 		from {table} where "offset" >= $1 and "offset" <= $2 order by "offset" limit 1`,
+
+	nextDelayed: `select id, to_json(due_at), to_json(clock_timestamp()),` + countAndFirstDelayed,
 
 	lockOutbox: `select set_config('lock_timeout', '5s', true), set_config('enable_seqscan', 'off', true),
 		pg_advisory_xact_lock(hashtextextended($1, 0))`,
@@ -93,7 +105,7 @@ const moveLease = `update {table} next set metadata = (jsonb_build_object('batch
 // TRUE. The test of relkind and relpersistence matches ordinary and partitioned tables that aren't
 // temporary.
 const findOnPostgreSQL = `select quote_ident(n.nspname) || '.', c.relname::text,
-			(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true,
+			` + mayNotSelect + `,
 			has_any_column_privilege(c.oid, 'insert') is true, has_column_privilege(c.oid, m.attnum, 'update') is true,
 			` + defaultsToLocalTime + `
 		from pg_class c join pg_namespace n on n.oid = c.relnamespace
@@ -102,7 +114,19 @@ const findOnPostgreSQL = `select quote_ident(n.nspname) || '.', c.relname::text,
 		join pg_attribute t on t.attrelid = c.oid and t.attname = 'created_at'
 		where c.relname like 'idempotency%outbox' and c.relkind in ('r', 'p') and c.relpersistence <> 't' and (
 			quote_ident(n.nspname) || '.' = $1 or not exists (select from pg_class where relnamespace = n.oid and relname = 'idempotency_claim')
-		)`
+		)
+		union all ` + findDelayedOnPostgreSQL
+
+// findDelayedOnPostgreSQL adds the tables of delayed messages to [findOnPostgreSQL]. It covers all
+// schemas, since a table is only used if its outbox is found too.
+const findDelayedOnPostgreSQL = `select quote_ident(n.nspname) || '.', c.relname::text,
+			` + mayNotSelect + `, false, false, false
+		from pg_class c join pg_namespace n on n.oid = c.relnamespace
+		join pg_attribute d on d.attrelid = c.oid and d.attname = 'due_at'
+		where c.relname like 'idempotency%outbox_delayed' and c.relkind in ('r', 'p')`
+
+// mayNotSelect is true if the role can't read the table c in the schema n.
+const mayNotSelect = `(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true`
 
 // defaultsToLocalTime detects whether created_at defaults to local time: a default in UTC would
 // contain a constant, the name of the time zone. It inspects the raw expression because pg_get_expr
@@ -117,7 +141,7 @@ const selectWithLockTimeout = `/*M! set statement lock_wait_timeout = 1 for */ s
 // Every SELECT for MySQL has an explicit limit, to override the session's sql_select_limit.
 var mySQLStatements = Statements{
 	findOutboxes: `select table_schema, table_name from information_schema.tables
-		where table_name like 'idempotency%outbox' or table_name = 'idempotency_claim' limit 1000000`,
+		where table_name like 'idempotency%outbox%' or table_name = 'idempotency_claim' limit 1000000`,
 
 	insertColumns: `show full columns from {table} where privileges like '%insert%'`,
 
@@ -130,10 +154,12 @@ var mySQLStatements = Statements{
 	readMessage: selectWithLockTimeout + `id, concat(created_at), envelope, ` + MySQLStamp + ` from {table} where id >= $1 and id <= $2 order by id limit 1`,
 
 	discardMessage: `delete from {table} where id = $1 and ` + MySQLStamp + ` = $2`,
+
+	nextDelayed: selectWithLockTimeout + `id, concat(due_at), concat(utc_timestamp(6)),` + countAndFirstDelayed,
 }
 
 var sqliteStatements = Statements{
-	findOutboxes: `select name from main.sqlite_master where type = 'table' and name like 'idempotency%outbox'`,
+	findOutboxes: `select name from main.sqlite_master where type = 'table' and name like 'idempotency%outbox%'`,
 
 	firstMessages: `select id, created_at from {table} order by id limit $1`,
 
@@ -143,4 +169,6 @@ var sqliteStatements = Statements{
 	readMessage: `select id, created_at, envelope, ` + SQLiteStamp + ` from {table} where id >= $1 and id <= $2 order by id limit 1`,
 
 	discardMessage: `delete from {table} where id = $1 and ` + SQLiteStamp + ` = $2`,
+
+	nextDelayed: `select id, due_at, strftime('%Y-%m-%dT%H:%M:%fZ', 'now'),` + countAndFirstDelayed,
 }

@@ -14,7 +14,8 @@ import (
 )
 
 // MaxCounted is the most rows that a metrics scrape reads from each outbox. Larger backlogs are
-// estimated, since a million messages take up more than a gigabyte.
+// estimated, since a million messages take up more than a gigabyte. Delayed messages are counted up
+// to the same limit, but not estimated, because they don't leave in the order of their IDs.
 const MaxCounted = 10000
 
 // ListReadable returns statistics for each readable outbox, sorted by name. It skips an outbox in
@@ -23,6 +24,9 @@ const MaxCounted = 10000
 //
 // If some outboxes can't be read, ListReadable returns the rest along with an error that names the
 // failed ones. The error wraps [ErrNoAccess] if missing privileges are the only cause.
+//
+// If only an outbox's delayed messages can't be read, the outbox is returned with
+// Delayed.IsUnreadable set.
 func (t *Tables) ListReadable(ctx context.Context) ([]idempotency.OutboxStats, error) {
 	report, err := t.collectStats(ctx)
 	if err != nil {
@@ -104,6 +108,8 @@ func (t *Tables) collectStats(ctx context.Context) (statsReport, error) {
 			report.addError(box.readError(err))
 		}
 	}
+
+	t.addDelayedStats(ctx, boxes, &report)
 	return report, nil
 }
 

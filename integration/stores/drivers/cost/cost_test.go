@@ -33,6 +33,10 @@ func TestCost(t *testing.T) {
 		t.Parallel()
 		meterPostgreSQL(t).Grow(t)
 	})
+	t.Run("PostgreSQLDelayedStats", func(t *testing.T) {
+		t.Parallel()
+		meterPostgreSQL(t).DelayedStats(t)
+	})
 	t.Run("PostgreSQLOutboxes", func(t *testing.T) {
 		t.Parallel()
 		meterPostgreSQL(t).Outboxes(t)
@@ -44,6 +48,10 @@ func TestCost(t *testing.T) {
 	t.Run("SQLite", func(t *testing.T) {
 		t.Parallel()
 		meterSQLite(t).Grow(t)
+	})
+	t.Run("SQLiteDelayedStats", func(t *testing.T) {
+		t.Parallel()
+		meterSQLite(t).DelayedStats(t)
 	})
 	t.Run("SQLiteOutboxes", func(t *testing.T) {
 		t.Parallel()

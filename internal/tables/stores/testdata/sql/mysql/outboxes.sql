@@ -1,11 +1,11 @@
 -- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
 
 -- List
-show tables from `shop` like 'idempotency%outbox';
+show tables from `shop` like 'idempotency%outbox%';
 
 -- List
 select table_schema, table_name from information_schema.tables
-	where table_name like 'idempotency%outbox' or table_name = 'idempotency_claim' limit 1000000;
+	where table_name like 'idempotency%outbox%' or table_name = 'idempotency_claim' limit 1000000;
 
 -- List
 /*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id from `shop`.idempotency_outbox where envelope is not null order by id desc limit 1;

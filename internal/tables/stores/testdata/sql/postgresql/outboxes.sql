@@ -11,7 +11,12 @@ select quote_ident(n.nspname) || '.', c.relname::text,
 	join pg_attribute t on t.attrelid = c.oid and t.attname = 'created_at'
 	where c.relname like 'idempotency%outbox' and c.relkind in ('r', 'p') and c.relpersistence <> 't' and (
 	quote_ident(n.nspname) || '.' = $1 or not exists (select from pg_class where relnamespace = n.oid and relname = 'idempotency_claim')
-	);
+	)
+	union all select quote_ident(n.nspname) || '.', c.relname::text,
+	(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true, false, false, false
+	from pg_class c join pg_namespace n on n.oid = c.relnamespace
+	join pg_attribute d on d.attrelid = c.oid and d.attname = 'due_at'
+	where c.relname like 'idempotency%outbox_delayed' and c.relkind in ('r', 'p');
 
 -- List
 begin read write, isolation level read committed; set local enable_sort = off; set local jit = off;

@@ -1,7 +1,7 @@
 -- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
 
 -- List
-select name from main.sqlite_master where type = 'table' and name like 'idempotency%outbox';
+select name from main.sqlite_master where type = 'table' and name like 'idempotency%outbox%';
 
 -- List
 select id from main.idempotency_outbox where envelope is not null order by id desc limit 1;

@@ -4,7 +4,7 @@
 set autocommit = 1, workload = 'olap';
 
 -- List
-show tables from `shop` like 'idempotency%outbox';
+show tables from `shop` like 'idempotency%outbox%';
 
 -- List
 set autocommit = 1, transaction_mode = 'MULTI', workload = 'OLTP';
