@@ -302,6 +302,40 @@ groups:
 
         1. Grant `select` on the table to the role. See "Privileges" in the manual.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyoutboxunreadable
+  - alert: IdempotencyDelayedMessagesOverdue
+    expr: |-
+      max by (cluster, namespace, job, outbox) (idempotency_delayed_overdue_seconds) > 300
+    for: 0m
+    labels:
+      severity: critical
+    annotations:
+      summary: "{{ $labels.job }}: a delayed message of outbox {{ $labels.outbox }} is overdue by {{ $value | humanizeDuration }}"
+      description: |-
+        A delayed message was due more than 5 minutes ago and hasn't been sent.
+
+        Affected: This outbox's delayed messages are late, but not lost.
+
+        1. If `IdempotencyOutboxStuck` is firing too, resolve that first, because due messages wait for the outbox.
+        2. Run `idempotency status` twice. If the row number under NEXT DUE changes, a burst is draining, and the alert clears once the outbox catches up.
+        3. If the log has `outbox cannot`, fix the error in that line.
+        4. Otherwise, start an instance that forwards this outbox with `outbox.WithDelays`. A deployment or rollback may have removed the option.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydelayedmessagesoverdue
+  - alert: IdempotencyDelayedMessagesUnreadable
+    expr: |-
+      min by (cluster, namespace, job, outbox) (idempotency_delayed_readable) < 1
+    for: 5m
+    labels:
+      severity: critical
+    annotations:
+      summary: "{{ $labels.job }}: the service cannot read the delayed messages of outbox {{ $labels.outbox }}"
+      description: |-
+        For 5 minutes, the service has been unable to read an outbox's table of delayed messages.
+
+        Affected: Delayed messages may be stuck, and `IdempotencyDelayedMessagesOverdue` can't detect that.
+
+        1. Check that the service's role has `select` on the table. See "Privileges" in the manual.
+        2. If it does, look for a session that has locked the table, such as a migration.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydelayedmessagesunreadable
   - alert: IdempotencyUncertainCall
     expr: |-
       max by (cluster, namespace, job) (idempotency_uncertain_calls) > 0

@@ -94,6 +94,25 @@ var (
 		"outbox")
 )
 
+// Gauges for delayed messages. Only outboxes that have a table for them get these gauges.
+var (
+	delayedMessagesDesc = newDesc("delayed_messages",
+		"Delayed messages that have not moved to the outbox yet. Counting stops at 10,000.",
+		"outbox")
+
+	nextDelayedDesc = newDesc("next_delayed_timestamp_seconds",
+		"When the next delayed message is due.",
+		"outbox")
+
+	delayedOverdueDesc = newDesc("delayed_overdue_seconds",
+		"How long ago the next delayed message was due, by the database's clock, or 0 if none is due.",
+		"outbox")
+
+	delayedReadableDesc = newDesc("delayed_readable",
+		"1 if the outbox's table of delayed messages could be read, else 0.",
+		"outbox")
+)
+
 // gaugeDescs lists every gauge for [Metrics.Describe].
 var gaugeDescs = []*prometheus.Desc{
 	oldestWaitingDesc,
@@ -118,6 +137,11 @@ var gaugeDescs = []*prometheus.Desc{
 	outboxMessagesDesc,
 	outboxReadableDesc,
 	oldestInOutboxDesc,
+
+	delayedMessagesDesc,
+	nextDelayedDesc,
+	delayedOverdueDesc,
+	delayedReadableDesc,
 }
 
 func newDesc(name, help string, labelNames ...string) *prometheus.Desc {

@@ -27,6 +27,27 @@ func (m *Metrics) readOutboxes(ctx context.Context) ([]prometheus.Metric, error)
 		if outbox.Messages > 0 {
 			metrics = append(metrics, timestampGauge(oldestInOutboxDesc, outbox.Oldest, outbox.Name))
 		}
+		if outbox.Delayed != nil {
+			metrics = append(metrics, delayedGauges(outbox.Name, *outbox.Delayed)...)
+		}
 	}
 	return metrics, err
+}
+
+// delayedGauges returns the gauges for an outbox's delayed messages.
+func delayedGauges(outbox string, delayed idempotency.DelayedStats) []prometheus.Metric {
+	if delayed.IsUnreadable {
+		return []prometheus.Metric{gauge(delayedReadableDesc, 0, outbox)}
+	}
+
+	overdue := max(delayed.CheckedAt.Sub(delayed.NextDue), 0)
+	metrics := []prometheus.Metric{
+		gauge(delayedReadableDesc, 1, outbox),
+		gauge(delayedMessagesDesc, float64(delayed.Messages), outbox),
+		gauge(delayedOverdueDesc, overdue.Seconds(), outbox),
+	}
+	if delayed.Messages > 0 {
+		metrics = append(metrics, timestampGauge(nextDelayedDesc, delayed.NextDue, outbox))
+	}
+	return metrics
 }

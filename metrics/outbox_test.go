@@ -99,3 +99,45 @@ idempotency_outbox_readable{outbox="mail.idempotency_outbox"} 0
 idempotency_store_up 1
 `, after)
 }
+
+type listedOutboxes struct {
+	emptyStore
+	stats []idempotency.OutboxStats
+}
+
+func (s listedOutboxes) ListOutboxes(context.Context) ([]idempotency.OutboxStats, error) {
+	return s.stats, nil
+}
+
+func TestDelayedMessages(t *testing.T) {
+	t.Parallel()
+	now := time.Unix(1000, 0)
+	distant := time.Date(9998, 1, 1, 0, 0, 0, 0, time.UTC)
+	m := metrics.New(listedOutboxes{stats: []idempotency.OutboxStats{
+		{Name: "plain"},
+		{Name: "empty", Delayed: &idempotency.DelayedStats{}},
+		{Name: "waiting", Delayed: &idempotency.DelayedStats{Messages: 2, NextDue: distant, CheckedAt: now}},
+		{Name: "late", Delayed: &idempotency.DelayedStats{Messages: 3, NextDue: time.Unix(600, 0), CheckedAt: now}},
+		{Name: "locked", Delayed: &idempotency.DelayedStats{IsUnreadable: true}},
+	}}, 0)
+
+	text, err := testutil.CollectAndFormat(m, expfmt.TypeTextPlain,
+		"idempotency_delayed_messages", "idempotency_delayed_overdue_seconds", "idempotency_delayed_readable",
+		"idempotency_next_delayed_timestamp_seconds", "idempotency_oldest_outbox_timestamp_seconds")
+
+	require.NoError(t, err)
+	require.Equal(t, `idempotency_delayed_messages{outbox="empty"} 0
+idempotency_delayed_messages{outbox="late"} 3
+idempotency_delayed_messages{outbox="waiting"} 2
+idempotency_delayed_overdue_seconds{outbox="empty"} 0
+idempotency_delayed_overdue_seconds{outbox="late"} 400
+idempotency_delayed_overdue_seconds{outbox="waiting"} 0
+idempotency_delayed_readable{outbox="empty"} 1
+idempotency_delayed_readable{outbox="late"} 1
+idempotency_delayed_readable{outbox="locked"} 0
+idempotency_delayed_readable{outbox="waiting"} 1
+idempotency_next_delayed_timestamp_seconds{outbox="late"} 600
+idempotency_next_delayed_timestamp_seconds{outbox="waiting"} 2.533392288e+11
+`, regexp.MustCompile(`(?m)^#.*\n`).ReplaceAllString(string(text), ""))
+	require.Equal(t, 5, testutil.CollectAndCount(m, "idempotency_outbox_messages"))
+}

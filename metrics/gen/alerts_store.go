@@ -62,6 +62,48 @@ var outboxUnreadableAlert = &alert{
 	},
 }
 
+var delayedOverdueQuery = promQL(`max by ($service, outbox) (idempotency_delayed_overdue_seconds)`)
+
+// delayedOverdueAlert gives a due message as long as [outboxStuckAlert] gives any other. It makes
+// no exception for a burst that is still draining, because every message that falls due in the
+// meantime has to wait behind the burst.
+var delayedOverdueAlert = &alert{
+	name:       "IdempotencyDelayedMessagesOverdue",
+	condition:  "> 300",
+	pendingFor: fireImmediately,
+	severity:   severityCritical,
+
+	summary: "{{ $labels.job }}: a delayed message of outbox {{ $labels.outbox }} " +
+		"is overdue by {{ $value | humanizeDuration }}",
+	problem: "A delayed message was due more than 5 minutes ago and hasn't been sent.",
+	impact:  "This outbox's delayed messages are late, but not lost.",
+	steps: []string{
+		"If `IdempotencyOutboxStuck` is firing too, resolve that first, because due messages wait for the outbox.",
+		"Run `idempotency status` twice. If the row number under NEXT DUE changes, " +
+			"a burst is draining, and the alert clears once the outbox catches up.",
+		"If the log has `outbox cannot`, fix the error in that line.",
+		"Otherwise, start an instance that forwards this outbox with `outbox.WithDelays`. " +
+			"A deployment or rollback may have removed the option.",
+	},
+}
+
+var delayedReadableQuery = promQL(`min by ($service, outbox) (idempotency_delayed_readable)`)
+
+var delayedUnreadableAlert = &alert{
+	name:       "IdempotencyDelayedMessagesUnreadable",
+	condition:  "< 1",
+	pendingFor: "5m",
+	severity:   severityCritical,
+
+	summary: "{{ $labels.job }}: the service cannot read the delayed messages of outbox {{ $labels.outbox }}",
+	problem: "For 5 minutes, the service has been unable to read an outbox's table of delayed messages.",
+	impact:  "Delayed messages may be stuck, and `IdempotencyDelayedMessagesOverdue` can't detect that.",
+	steps: []string{
+		"Check that the service's role has `select` on the table. See [Privileges](tables.md#privileges).",
+		"If it does, look for a session that has locked the table, such as a migration.",
+	},
+}
+
 var uncertainCallsQuery = promQL(`max by ($service) (idempotency_uncertain_calls)`)
 
 var uncertainCallAlert = &alert{

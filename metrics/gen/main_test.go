@@ -27,6 +27,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -91,6 +93,7 @@ func TestPrometheus(t *testing.T) {
 		`idempotency_store_up == 1`,
 		`ALERTS{alertname="IdempotencyConflict", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyDeadLetter"}`,
+		`ALERTS{alertname="IdempotencyDelayedMessagesOverdue", alertstate="firing", outbox="idempotency_outbox"}`,
 		`ALERTS{alertname="IdempotencyPausedLong", alertstate="firing", subscriber="views"}`,
 		`ALERTS{alertname="IdempotencyRetentionTooShort", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyUnpublished", alertstate="firing"}`,
@@ -183,12 +186,14 @@ func startService(t *testing.T, network *nettest.Network) *service {
 	return s
 }
 
-// fillOutbox stores a message that nobody forwards, because the panels of the outbox need one.
+// fillOutbox stores an ordinary and a delayed message that nobody forwards, for the outbox's panels.
 func (s *service) fillOutbox(t *testing.T) {
 	t.Helper()
 	db := stdlib.OpenDBFromPool(s.pool)
 	defer func() { require.NoError(t, db.Close()) }()
 	require.NoError(t, outbox.Migrate(t.Context(), db))
+	require.NoError(t, migrations.Outbox.Delayed().Migrate(t.Context(), tables.PostgreSQL{}, db, tables.Config{}))
+	s.exec(t, `insert into idempotency_outbox_delayed (due_at, envelope) values (now() - interval '1 hour', '')`)
 	box, err := outbox.New(t.Context(), db)
 	require.NoError(t, err)
 	tx, err := db.BeginTx(t.Context(), nil)

@@ -187,6 +187,32 @@ var panels = []panel{
 		alert:       outboxUnreadableAlert,
 	},
 	{
+		title:       "Delayed messages",
+		unit:        "short",
+		query:       promQL(`max by ($service, outbox) (idempotency_delayed_messages)`),
+		description: "Messages that wait for their due time. They aren't a backlog. Counting stops at 10,000.",
+	},
+	{
+		title:       "Next delayed message",
+		unit:        "s",
+		query:       promQL(`min by ($service, outbox) (idempotency_next_delayed_timestamp_seconds) - time()`),
+		description: "How long until the next delayed message is due. It's negative once the message is late.",
+	},
+	{
+		title:       "Overdue delayed messages",
+		unit:        "s",
+		query:       delayedOverdueQuery,
+		description: "How late the next delayed message is, by the database's clock. A few seconds are normal.",
+		alert:       delayedOverdueAlert,
+	},
+	{
+		title:       "Delayed messages are readable",
+		unit:        "short",
+		query:       delayedReadableQuery,
+		description: "0 if the table of delayed messages is locked, or the database role may not read it.",
+		alert:       delayedUnreadableAlert,
+	},
+	{
 		title:       "Uncertain calls",
 		unit:        "short",
 		query:       uncertainCallsQuery,

@@ -259,6 +259,45 @@ var rules = map[string]struct {
 			{"MigrationRenewsTheGrants", "6m", map[string]string{`idempotency_outbox_readable{job="shop", outbox="events"}`: "1x3 0x1 1x10"}},
 		},
 	},
+	"IdempotencyDelayedMessagesOverdue": {
+		labels:  map[string]string{"outbox": "events"},
+		summary: "shop: a delayed message of outbox events is overdue by 6m 0s",
+		fires: []scenario{
+			{"OptionIsRemoved", "6m", map[string]string{
+				`idempotency_delayed_overdue_seconds{job="shop", instance="1", outbox="events"}`:   "0+60x10",
+				`idempotency_delayed_overdue_seconds{job="shop", instance="2", outbox="events"}`:   "_x5 295+60x5",
+				`idempotency_delayed_overdue_seconds{job="shop", instance="1", outbox="commands"}`: "1x10",
+			}},
+			{"OutboxFallsBehind", "12m", map[string]string{
+				`idempotency_delayed_overdue_seconds{job="shop", outbox="events"}`: "0+30x20",
+			}},
+		},
+		isQuiet: []scenario{
+			{"BurstTakesFiveMinutes", "5m", map[string]string{
+				`idempotency_delayed_overdue_seconds{job="shop", outbox="events"}`: "0+60x5 0",
+			}},
+			{"ManyWaitAndTheDatabaseClockIsBehind", "30m", map[string]string{
+				`idempotency_delayed_messages{job="shop", outbox="events"}`:               "10000x30",
+				`idempotency_next_delayed_timestamp_seconds{job="shop", outbox="events"}`: "60x30",
+				`idempotency_delayed_overdue_seconds{job="shop", outbox="events"}`:        "0x30",
+			}},
+		},
+	},
+	"IdempotencyDelayedMessagesUnreadable": {
+		labels:  map[string]string{"outbox": "events"},
+		summary: "shop: the service cannot read the delayed messages of outbox events",
+		fires: []scenario{
+			{"GrantIsRevoked", "6m", map[string]string{
+				`idempotency_delayed_readable{job="shop", outbox="events"}`:   "1 0x10",
+				`idempotency_delayed_readable{job="shop", outbox="commands"}`: "1x10",
+			}},
+		},
+		isQuiet: []scenario{
+			{"MigrationLocksTheTable", "6m", map[string]string{
+				`idempotency_delayed_readable{job="shop", outbox="events"}`: "1x3 0x3 1x10",
+			}},
+		},
+	},
 	"IdempotencyWiringMistake": {
 		labels:  map[string]string{"mistake": "handler waits for itself"},
 		summary: "shop: handler waits for itself",
