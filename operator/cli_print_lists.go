@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -27,10 +28,14 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 		failuresTable(l.ShownFailureGroups()),
 		unpublishedTable(l.ShownUnpublished()),
 		outboxesTable(l.Outboxes),
+		delayedTable(l.Outboxes),
 	)
 
 	if len(l.StuckOutboxes()) > 0 {
 		fmt.Fprintln(p.out, stuckOutboxText, "The command for that is discard-outbox.")
+	}
+	for _, warning := range l.DelayWarnings() {
+		fmt.Fprintln(p.out, warning)
 	}
 	for _, stats := range firstPage(l.HandlersWithSeveralGroups()) {
 		fmt.Fprintf(p.out, "\nTo retry all groups of %s, use the command retry-all %q\n",
@@ -137,6 +142,16 @@ func outboxesTable(outboxes []outbox) *textTable {
 		}
 
 		table.addRow(display.Line(o.Name), o.Count(), oldest, first)
+	}
+	return table
+}
+
+func delayedTable(outboxes []outbox) *textTable {
+	table := newTextTable("DELAYED", "WAITING", "NEXT DUE")
+	for _, o := range outboxes {
+		if o.Delayed != nil {
+			table.addRow(display.Line(o.DelayedTable()), o.DelayedCount(), cmp.Or(o.NextDue(), emptyCell))
+		}
 	}
 	return table
 }

@@ -114,7 +114,7 @@ func (l *lists) IsPaused(subscriberID string) bool {
 	return containsPause(l.Pauses, subscriberID)
 }
 
-// StuckOutboxes returns the outboxes that need attention.
+// StuckOutboxes returns the outboxes whose backlog needs attention.
 func (l *lists) StuckOutboxes() []outbox {
 	return filter(l.Outboxes, outbox.IsStuck)
 }

@@ -146,12 +146,21 @@ func (f finder) lookupOutboxMessage(ctx context.Context, name, numberText string
 		return findOutboxMessage(ctx, f.store, name, numberText, f.payloadBytes)
 	})
 
-	return &lookupResult{
+	result := &lookupResult{
 		Text:          name,
 		OutboxMessage: msg,
 		Lists:         lists{page: firstPageNumber, Missing: f.missing},
 		notFoundText:  "No outbox has this name and such a message. It may have been published or discarded.",
 	}
+
+	if msg == nil && len(f.missing) == 0 {
+		// This only adds a hint, so trouble with some other outbox doesn't fail the lookup.
+		boxes, _ := queryWithTimeout(ctx, sectionTimeout, func(ctx context.Context) (outboxList, error) {
+			return listOutboxes(ctx, f.store)
+		})
+		result.notFoundText += maybeDelayedHint(boxes.readable)
+	}
+	return result
 }
 
 // readParkedList reads parked events up to the requested page. It reads enough extra events to

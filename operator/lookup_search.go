@@ -49,7 +49,7 @@ func (f finder) search(ctx context.Context, input string) *lookupResult {
 		exactMatch:   exact,
 		Unfinished:   unfinished,
 		Matches:      matches,
-		notFoundText: noSearchResultText,
+		notFoundText: noSearchResultText + maybeDelayedHint(problems.outboxes),
 		Lists: lists{
 			Pauses:         exact.pauses,
 			parkingStats:   exact.parkingStats,
@@ -60,8 +60,8 @@ func (f finder) search(ctx context.Context, input string) *lookupResult {
 			unpublished:    filter(problems.unpublished, related.matchesUnpublished),
 			parkedEvents:   relatedParked,
 
-			// Any stuck outbox could be holding up this event's messages.
-			Outboxes: filter(problems.outboxes, outbox.IsStuck),
+			// Any of these outboxes could be holding up this event's messages.
+			Outboxes: filter(problems.outboxes, outbox.needsAttention),
 		},
 	}
 

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// outboxStuckAfter is how long a message may wait before its outbox needs attention. The
-	// alerting rule uses the same threshold.
+	// outboxStuckAfter is how long a message may wait before its outbox needs attention. For a
+	// delayed message, it counts from the due time. The alerting rules use the same threshold.
 	outboxStuckAfter = 5 * time.Minute
 
 	// firstOutboxMessage selects an outbox's first message, whatever its number.
@@ -30,9 +30,16 @@ type outbox struct {
 	// First is the next message to be published, without its payload and metadata. It's nil if the
 	// outbox is empty.
 	First *outboxMessage `json:",omitempty"`
+
+	// HasOverdue is true if a delayed message should have gone out long ago.
+	HasOverdue bool `json:",omitempty"`
 }
 
-// IsStuck reports whether the outbox needs attention.
+func (o outbox) needsAttention() bool {
+	return o.IsStuck() || o.HasOverdue
+}
+
+// IsStuck reports whether a message has been in the outbox itself for too long.
 func (o outbox) IsStuck() bool {
 	return o.Messages > 0 && time.Since(o.Oldest) >= outboxStuckAfter
 }
@@ -95,6 +102,7 @@ func withFirstMessages(ctx context.Context, db stores.Database, stats []idempote
 	for i, stat := range stats {
 		list[i].OutboxStats = stat
 		list[i].Name = shardPrefix(db) + stat.Name
+		list[i].HasOverdue = isOverdue(stat.Delayed)
 
 		if stat.Messages > 0 {
 			first, err := readOutboxMessage(ctx, db, stat.Name, firstOutboxMessage, noPayload)

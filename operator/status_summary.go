@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"slices"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -43,7 +44,8 @@ func (s *status) PageHeadline() string {
 func (s *status) problemHeadline() string {
 	problems := s.countProblems()
 	parkedEvents := s.countParked()
-	isIncomplete := s.isTruncated || len(s.Missing) > 0 || len(s.Dropped) > 0 || s.hasForbiddenOutbox
+	isIncomplete := s.isTruncated || len(s.Missing) > 0 || len(s.Dropped) > 0 || s.hasForbiddenOutbox ||
+		slices.ContainsFunc(s.Outboxes, outbox.hasUnreadableDelayed)
 
 	switch {
 	case problems > 0 && isIncomplete:
@@ -61,7 +63,8 @@ func (s *status) problemHeadline() string {
 
 // countProblems counts the things that won't resolve on their own.
 func (s *status) countProblems() int {
-	count := len(s.uncertainCalls) + len(s.failed) + len(s.unpublished) + len(s.Dropped) + len(s.StuckOutboxes())
+	count := len(s.uncertainCalls) + len(s.failed) + len(s.unpublished) + len(s.Dropped)
+	count += len(filter(s.Outboxes, outbox.needsAttention))
 
 	for _, stats := range s.parkingStats {
 		switch {

@@ -24,6 +24,13 @@ const (
 		"If the log says that the broker refuses the first message, raise the broker's limit. " +
 		"Discard that message only if nobody needs it."
 
+	overdueText = "Delayed messages are overdue. If their outbox is stuck too, repair that first, and they follow. " +
+		"If the row number keeps changing, they are going out, but many fell due at once. " +
+		"Otherwise, check that a running instance forwards this outbox with outbox.WithDelays, and read its log."
+
+	unreadableDelayedText = "A table of delayed messages cannot be read, so overdue messages may wait there unseen. " +
+		"Check that this database role has SELECT on the table, and that the table is not locked."
+
 	noChangesText = "No change of this handler is on record. " +
 		"Records end with the retention, and need access to the table idempotency_change."
 

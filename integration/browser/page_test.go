@@ -171,3 +171,23 @@ func TestRepairsInBrowser(t *testing.T) {
 	b.click("Discard it")
 	requireText("idempotency_outbox empty")
 }
+
+func TestDelayedMessagesInBrowser(t *testing.T) {
+	t.Parallel()
+	site, b := operatortest.NewSite(t), startBrowser(t)
+	b.call("Emulation.setDeviceMetricsOverride", object{"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": true})
+	site.Exec(t, "delete from idempotency_produced_message; delete from idempotency_call")
+	const countHighlights = "document.querySelectorAll('section.open, section .warm').length"
+
+	site.Delay(t, 12, "now() + interval '150 minutes'")
+	b.open(site.URL)
+	require.Contains(t, b.text(), "No event is parked or has failed")
+	require.Regexp(t, `idempotency_outbox_delayed 12 delayed messages\s+Next due: .* UTC, in 2 hours`, b.text())
+	require.Zero(t, b.eval(countHighlights))
+
+	site.Delay(t, 10_000, "now() - interval '1 hour'")
+	b.open(site.ReadOnlyURL)
+	require.Contains(t, b.text(), "1 thing needs you")
+	require.Regexp(t, `at least 10,000 delayed messages\s+Next due: .* UTC, overdue by 1 hour`, b.text())
+	require.EqualValues(t, 2, b.eval(countHighlights))
+}

@@ -16,6 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -103,5 +105,19 @@ func (s *Site) BlockOutbox(t *testing.T, text string) {
 	envelope, err := json.Marshal(outboxes.Envelope{Topic: text, UUID: text, Payload: []byte("payload " + text)})
 	require.NoError(t, err)
 	_, err = s.Pool.Exec(t.Context(), `insert into idempotency_outbox values (1, '', timezone('UTC', now()) - interval '1 hour', $1, '{}', pg_current_xact_id())`, envelope)
+	require.NoError(t, err)
+}
+
+// Delay stores count delayed messages in the default outbox. dueAt is a SQL expression.
+func (s *Site) Delay(t *testing.T, count int, dueAt string) {
+	t.Helper()
+
+	db := stdlib.OpenDBFromPool(s.Pool)
+	defer func() { require.NoError(t, db.Close()) }()
+	require.NoError(t, outbox.Migrate(t.Context(), db))
+	require.NoError(t, migrations.Outbox.Delayed().Migrate(t.Context(), tables.PostgreSQL{}, db, tables.Config{}))
+
+	insert := "insert into idempotency_outbox_delayed (due_at, envelope) select " + dueAt + ", '' from generate_series(1, $1)"
+	_, err := s.Pool.Exec(t.Context(), insert, count)
 	require.NoError(t, err)
 }

@@ -39,21 +39,34 @@ func ExactTime(t time.Time) string {
 // Ago formats the time since t in the largest unit that fits, as in "3 hours ago". It returns
 // "none" for the zero time.
 func Ago(t time.Time) string {
-	const day = 24 * time.Hour
-
 	if t.IsZero() {
 		return "none"
 	}
 
 	elapsed := time.Since(t)
-	switch {
-	case elapsed >= day:
-		return Plural(int(elapsed/day), "day") + " ago"
-	case elapsed >= time.Hour:
-		return Plural(int(elapsed/time.Hour), "hour") + " ago"
-	case elapsed >= time.Minute:
-		return Plural(int(elapsed/time.Minute), "minute") + " ago"
-	default:
+	if elapsed < time.Minute {
 		return "just now"
+	}
+	return Span(int64(elapsed/time.Second)) + " ago"
+}
+
+// Span formats a number of seconds in the largest unit that fits, as in "3 hours". It doesn't take
+// a [time.Duration], which can't exceed 292 years.
+func Span(seconds int64) string {
+	const (
+		minute = 60
+		hour   = 60 * minute
+		day    = 24 * hour
+	)
+
+	switch {
+	case seconds >= day:
+		return Plural(seconds/day, "day")
+	case seconds >= hour:
+		return Plural(seconds/hour, "hour")
+	case seconds >= minute:
+		return Plural(seconds/minute, "minute")
+	default:
+		return Plural(seconds, "second")
 	}
 }

@@ -1,0 +1,12 @@
+package drivers
+
+import (
+	"testing"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/statustest"
+)
+
+func TestStatusOfDelayedMessages(t *testing.T) {
+	t.Parallel()
+	statustest.Run(t, further)
+}

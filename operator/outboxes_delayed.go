@@ -1,0 +1,83 @@
+package operator
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+// DelayedTable returns the name of the table for the outbox's delayed messages.
+func (o outbox) DelayedTable() string {
+	return o.Name + migrations.DelayedSuffix
+}
+
+// DelayedCount formats the number of delayed messages. o.Delayed must not be nil.
+func (o outbox) DelayedCount() string {
+	count := display.Plural(o.Delayed.Messages, "delayed message")
+
+	switch {
+	case o.Delayed.IsUnreadable:
+		return "cannot be read"
+	case o.Delayed.Messages >= outboxes.MaxCounted:
+		return "at least " + count
+	default:
+		return count
+	}
+}
+
+// NextDue says when the next delayed message is due, by the database's clock. It returns "" if
+// there is none.
+func (o outbox) NextDue() string {
+	if !o.hasDelayed() {
+		return ""
+	}
+
+	due := display.ExactTime(o.Delayed.NextDue)
+	secondsLeft := o.Delayed.NextDue.Unix() - o.Delayed.CheckedAt.Unix()
+
+	switch {
+	case o.HasOverdue:
+		return fmt.Sprintf("%s, overdue by %s (row %d)", due, display.Span(-secondsLeft), o.Delayed.NextRow)
+	case secondsLeft < 0:
+		return fmt.Sprintf("%s, %s ago", due, display.Span(-secondsLeft))
+	default:
+		return fmt.Sprintf("%s, in %s", due, display.Span(secondsLeft))
+	}
+}
+
+func (o outbox) hasDelayed() bool {
+	return o.Delayed != nil && o.Delayed.Messages > 0
+}
+
+func (o outbox) hasUnreadableDelayed() bool {
+	return o.Delayed != nil && o.Delayed.IsUnreadable
+}
+
+// DelayWarnings says what to do about delayed messages that are overdue or can't be read.
+func (l *lists) DelayWarnings() []string {
+	var warnings []string
+	if slices.ContainsFunc(l.Outboxes, func(o outbox) bool { return o.HasOverdue }) {
+		warnings = append(warnings, overdueText)
+	}
+	if slices.ContainsFunc(l.Outboxes, outbox.hasUnreadableDelayed) {
+		warnings = append(warnings, unreadableDelayedText)
+	}
+	return warnings
+}
+
+func isOverdue(delayed *idempotency.DelayedStats) bool {
+	return delayed != nil && delayed.CheckedAt.Sub(delayed.NextDue) >= outboxStuckAfter
+}
+
+// maybeDelayedHint returns the text to add when a lookup finds nothing, so that the user doesn't
+// take a delayed message for published or lost. It returns "" if no delayed messages are waiting.
+func maybeDelayedHint(boxes []outbox) string {
+	if !slices.ContainsFunc(boxes, outbox.hasDelayed) {
+		return ""
+	}
+	return " Delayed messages cannot be looked up while they wait, so yours may be one of those."
+}
