@@ -27,8 +27,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
-	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -191,8 +189,7 @@ func (s *service) fillOutbox(t *testing.T) {
 	t.Helper()
 	db := stdlib.OpenDBFromPool(s.pool)
 	defer func() { require.NoError(t, db.Close()) }()
-	require.NoError(t, outbox.Migrate(t.Context(), db))
-	require.NoError(t, migrations.Outbox.Delayed().Migrate(t.Context(), tables.PostgreSQL{}, db, tables.Config{}))
+	require.NoError(t, outbox.Migrate(t.Context(), db, outbox.WithDelays()))
 	s.exec(t, `insert into idempotency_outbox_delayed (due_at, envelope) values (now() - interval '1 hour', '')`)
 	box, err := outbox.New(t.Context(), db)
 	require.NoError(t, err)

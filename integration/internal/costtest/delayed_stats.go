@@ -9,7 +9,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
-	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
@@ -22,8 +21,7 @@ func (m *Meter) DelayedStats(t *testing.T) {
 	const table, messages = "idempotency_outbox_delayed", 40_000
 
 	db := cmp.Or(m.Others, m.Pool)
-	require.NoError(t, outbox.Migrate(t.Context(), db, outbox.WithSchema(m.Schema)))
-	require.NoError(t, migrations.Outbox.Delayed().Migrate(t.Context(), m.Dialect, db, m.config))
+	require.NoError(t, outbox.Migrate(t.Context(), db, outbox.WithSchema(m.Schema), outbox.WithDelays()))
 	m.start(t)
 
 	// SQLite counts pages. MySQL counts each row again in a temporary table, and also counts its

@@ -5,16 +5,18 @@ package statustest
 import (
 	"encoding/json"
 	"fmt"
+	"net/url"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill/components/delay"
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
-	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
@@ -34,13 +36,14 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 
 	drivers.Run(t, dbtest.Scenarios{
 		"FollowsTheTable":         testFollowsTheTable,
+		"ShowsAPublishedMessage":  testShowsAPublishedMessage,
 		"IgnoresAnUnrelatedTable": testIgnoresAnUnrelatedTable,
 	})
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
-		"UsesTheDatabaseClock": testUsesTheDatabaseClock,
-		"KeepsSchemasApart":    testKeepsSchemasApart,
-		"ReportsALock":         testReportsALock,
+		"KeepsSchemasApart": testKeepsSchemasApart,
+		"ReportsALock":      testReportsALock,
 	})
+	drivers.Only("pgx pq MySQL").Run(t, dbtest.Scenarios{"UsesTheDatabaseClock": testUsesTheDatabaseClock})
 	drivers.Only("MySQL").Run(t, dbtest.Scenarios{"ReportsAMissingGrant": testReportsAMissingGrant})
 }
 
@@ -68,6 +71,27 @@ func testFollowsTheTable(t *testing.T, d dbtest.Driver) {
 	require.Zero(t, overdue.Messages, "delayed messages count as backlog")
 }
 
+func testShowsAPublishedMessage(t *testing.T, d dbtest.Driver) {
+	s := setup(t, d)
+	s.createDelayedTable(t)
+	box, err := outbox.New(t.Context(), s.Pool, outbox.WithName("mail"), outbox.WithDelays())
+	require.NoError(t, err)
+
+	tx, err := s.Pool.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	due := time.Now().Add(24 * time.Hour)
+	msg := message.NewMessageWithContext(outbox.InTx(t.Context(), tx), "reminder", nil)
+	delay.Message(msg, delay.Until(due))
+	require.NoError(t, box.Publish("reminders", msg))
+	require.NoError(t, tx.Commit())
+
+	got := s.status(t, outboxTable)
+
+	require.Zero(t, got.Messages)
+	require.EqualValues(t, 1, got.Delayed.Messages)
+	require.WithinDuration(t, due, got.Delayed.NextDue, 10*time.Minute)
+}
+
 func testIgnoresAnUnrelatedTable(t *testing.T, d dbtest.Driver) {
 	s := setup(t, d)
 
@@ -89,9 +113,7 @@ func testUsesTheDatabaseClock(t *testing.T, d dbtest.Driver) {
 		s.delay(t, due)
 
 		for late, want := range map[time.Duration]bool{299 * time.Second: false, 301 * time.Second: true} {
-			s.setClock(t, due.Add(late), zone)
-
-			got := s.status(t, outboxTable)
+			got := s.at(t, due.Add(late), zone).status(t, outboxTable)
 
 			require.Equal(t, due, got.Delayed.NextDue.UTC(), zone)
 			require.Equal(t, want, got.HasOverdue, "%s late in zone %s", late, zone)
@@ -103,7 +125,6 @@ func testKeepsSchemasApart(t *testing.T, d dbtest.Driver) {
 	s := setup(t, d)
 	apart := s
 	apart.Pool, apart.Schema = d.Empty(t, 1)
-	require.NoError(t, outbox.Migrate(t.Context(), apart.Pool, outbox.WithName("mail")))
 	apart.createDelayedTable(t)
 
 	// The stores of other tests can see this schema, so the message must not become overdue.
@@ -161,7 +182,7 @@ func testReportsAMissingGrant(t *testing.T, d dbtest.Driver) {
 	require.Equal(t, &idempotency.DelayedStats{IsUnreadable: true}, all[0].Delayed)
 }
 
-// service is a store with a named outbox. It has only one connection, so session settings last.
+// service is a store with a named outbox.
 type service struct {
 	sqltest.Backend
 	driver dbtest.Driver
@@ -180,17 +201,7 @@ func setup(t *testing.T, d dbtest.Driver) service {
 
 func (s service) createDelayedTable(t *testing.T) {
 	t.Helper()
-
-	var dialect tables.Dialect = tables.SQLite{}
-	if s.driver.Is("PostgreSQL") {
-		dialect = tables.PostgreSQL{}
-	} else if s.driver.Is("MySQL") {
-		dialect = tables.MySQL{}
-	}
-
-	set, err := migrations.NamedOutbox("mail")
-	require.NoError(t, err)
-	require.NoError(t, set.Delayed().Migrate(t.Context(), dialect, s.Pool, tables.Config{}))
+	require.NoError(t, outbox.Migrate(t.Context(), s.Pool, outbox.WithName("mail"), outbox.WithDelays()))
 }
 
 func (s service) delay(t *testing.T, due time.Time) {
@@ -200,18 +211,37 @@ func (s service) delay(t *testing.T, due time.Time) {
 	if s.driver.Is("MySQL") {
 		layout = time.DateTime
 	}
-	s.Exec(t, fmt.Sprintf("insert into %s (due_at, envelope) values ('%s', '')", delayedTable, due.UTC().Format(layout)))
+	const insert = "insert into " + delayedTable + " (due_at, envelope) values ('%s', '')"
+	s.Exec(t, fmt.Sprintf(insert, due.UTC().Format(layout)))
 }
 
-func (s service) setClock(t *testing.T, now time.Time, zone string) {
+// at returns the service with a store whose sessions have the given time and time zone. They're set
+// in the connection string, because a store replaces its connection after any failed query, such as
+// one on an outbox that another test has just dropped.
+func (s service) at(t *testing.T, now time.Time, zone string) service {
 	t.Helper()
 
+	address, query, _ := strings.Cut(s.source, "?")
+	settings, err := url.ParseQuery(query)
+	require.NoError(t, err)
+
 	if s.driver.Is("MySQL") {
-		s.Exec(t, fmt.Sprintf("set timestamp = %d, time_zone = '%s'", now.Unix(), zone))
-		return
+		settings.Set("timestamp", strconv.FormatInt(now.Unix(), 10))
+		settings.Set("time_zone", "'"+zone+"'")
+	} else {
+		settings.Set("search_path", s.Schema+",pg_catalog")
+		settings.Set("test.now", now.Format(time.RFC3339))
+		settings.Set("timezone", zone)
 	}
-	s.Exec(t, "set search_path = {schema}, pg_catalog")
-	s.Exec(t, fmt.Sprintf("set test.now = '%s'; set time zone '%s'", now.Format(time.RFC3339), zone))
+
+	db := dbtest.OpenDB(t, s.driver.SQLName, address+"?"+settings.Encode(), 1)
+	s.Store, err = sqlstore.New(t.Context(), db, s.Dialect, sqlstore.ForOperators())
+	require.NoError(t, err)
+
+	// On MySQL, opening a store resets the session's clock, so that session must not be reused.
+	db.SetMaxIdleConns(0)
+	db.SetMaxIdleConns(1)
+	return s
 }
 
 type outboxStatus struct {

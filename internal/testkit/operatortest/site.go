@@ -16,8 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
-	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -114,8 +112,7 @@ func (s *Site) Delay(t *testing.T, count int, dueAt string) {
 
 	db := stdlib.OpenDBFromPool(s.Pool)
 	defer func() { require.NoError(t, db.Close()) }()
-	require.NoError(t, outbox.Migrate(t.Context(), db))
-	require.NoError(t, migrations.Outbox.Delayed().Migrate(t.Context(), tables.PostgreSQL{}, db, tables.Config{}))
+	require.NoError(t, outbox.Migrate(t.Context(), db, outbox.WithDelays()))
 
 	insert := "insert into idempotency_outbox_delayed (due_at, envelope) select " + dueAt + ", '' from generate_series(1, $1)"
 	_, err := s.Pool.Exec(t.Context(), insert, count)
