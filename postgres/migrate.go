@@ -39,10 +39,10 @@ func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
 // directory. Apply it with your tool, then call [New] instead of [Open]. The CLI equivalent is
 // "idempotency write-migrations".
 //
-// The migration covers the store, parking and any outboxes you name with [WithOutboxMigration]. It
-// follows the naming and numbering of the files in dir, and is safe to apply to tables that Open
-// has already created. It works as is with golang-migrate and goose. For other tools, such as Atlas
-// or Flyway, WriteMigrations logs the remaining steps.
+// The migration covers the store, parking and any outboxes you name with [WithOutboxMigration] or
+// [WithDelayMigration]. It follows the naming and numbering of the files in dir, and is safe to
+// apply to tables that Open has already created. It works as is with golang-migrate and goose. For
+// other tools, such as Atlas or Flyway, WriteMigrations logs the remaining steps.
 //
 // Run it again whenever you upgrade the library, and it writes only the steps you don't have yet.
 // See [migration files] for caveats about subdirectories, formatters, sqlc and pg_dump.

@@ -32,8 +32,8 @@ func Migrate(ctx context.Context, db *sql.DB, d Dialect, opts ...Option) error {
 // directory. Apply it with your tool, then call [New] instead of [Open]. On Vitess, use [Migrate]
 // instead.
 //
-// The migration covers the store, parking and any outboxes you name with [WithOutboxMigration]. On
-// MySQL, an outbox's migration requires version 8.0.13 or later.
+// The migration covers the store, parking and any outboxes you name with [WithOutboxMigration] or
+// [WithDelayMigration]. On MySQL, an outbox's migration requires version 8.0.13 or later.
 //
 // Run WriteMigrations again whenever you upgrade the library, and it writes only the steps you
 // don't have yet. See [migration files] for supported tools and caveats.

@@ -38,8 +38,9 @@
 //	idempotency write-migrations postgres db/migrations
 //
 // The other dialects are mysql and sqlite. Add --outbox to include the outbox table, or
-// --outbox=NAME for each named outbox. If the directory belongs to another tool, such as Atlas or
-// Flyway, the CLI prints the remaining steps. See
+// --outbox=NAME for each named outbox. If those outboxes use outbox.WithDelays, add --delays to
+// include the tables for their delayed messages. If the directory belongs to another tool, such as
+// Atlas or Flyway, the CLI prints the remaining steps. See
 // [github.com/watermill-idempotency/idempotency/postgres.WriteMigrations] for details.
 //
 // # Exit codes

@@ -20,7 +20,8 @@ const usage = `
   Set up the database:
   migrate                         create or upgrade the library's tables
   write-migrations DIALECT DIR    write migration files for golang-migrate or goose (no database needed);
-                                  DIALECT is postgres, mysql or sqlite; add --outbox[=NAME] to include an outbox
+                                  DIALECT is postgres, mysql or sqlite; add --outbox[=NAME] to include an outbox,
+                                  and --delays to include the table for its delayed messages
 
 Set DATABASE_URL to your database's connection string:
 

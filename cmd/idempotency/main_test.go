@@ -252,6 +252,25 @@ func TestWriteMigrations(t *testing.T) {
 	}
 }
 
+func TestWriteMigrationsWithDelays(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "01_label.up.sql"), nil, 0o600))
+	command.Succeeds(t, "", "write-migrations", "sqlite", dir, "--outbox", "--outbox=mail", "--outbox=audit")
+
+	command.Succeeds(t, "", "write-migrations", "--delays", "sqlite", dir, "--outbox", "--outbox=mail")
+
+	added, err := os.ReadFile(filepath.Join(dir, "03_idempotency.up.sql"))
+	require.NoError(t, err)
+	require.Contains(t, string(added), "idempotency_outbox_delayed")
+	require.Contains(t, string(added), "idempotency_mail_outbox_delayed")
+	require.Equal(t, 2, strings.Count(string(added), "create table"))
+
+	command.Fails(t, "--delays needs an outbox", "write-migrations", "sqlite", dir, "--delays")
+	command.Fails(t, "[--delays]", "write-migrations", "sqlite", dir, "--outbox", "--delays=false")
+	command.Fails(t, `invalid name "Mail"`, "write-migrations", "sqlite", dir, "--outbox=Mail", "--delays")
+}
+
 func TestWriteMigrationsSaysWhatIsLeftToDo(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

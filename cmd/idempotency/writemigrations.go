@@ -13,7 +13,9 @@ import (
 )
 
 var errWriteUsage = errors.New("wrong arguments; " +
-	"run idempotency write-migrations postgres|mysql|sqlite DIR [--outbox] [--outbox=NAME]")
+	"run idempotency write-migrations postgres|mysql|sqlite DIR [--outbox] [--outbox=NAME] [--delays]")
+
+var errDelaysNeedOutbox = errors.New("--delays needs an outbox; add --outbox, or --outbox=NAME if it has a name")
 
 var dialects = map[string]sqlstore.Dialect{
 	"postgres": sqlstore.PostgreSQL(),
@@ -29,6 +31,9 @@ type writeArgs struct {
 
 	// outboxes lists the outboxes to include. The default outbox has an empty name.
 	outboxes []string
+
+	// hasDelays adds a table of delayed messages for each of the outboxes.
+	hasDelays bool
 }
 
 // writeMigrations runs the write-migrations command, and prints the files that it adds.
@@ -41,6 +46,9 @@ func writeMigrations(rawArgs []string, schema string, out io.Writer) error {
 	opts := []sqlstore.Option{sqlstore.WithSchema(schema)}
 	for _, name := range args.outboxes {
 		opts = append(opts, sqlstore.WithOutboxMigration(name))
+		if args.hasDelays {
+			opts = append(opts, sqlstore.WithDelayMigration(name))
+		}
 	}
 
 	// The directory may not exist yet, and WriteMigrations reports any other problem with it.
@@ -53,9 +61,14 @@ func writeMigrations(rawArgs []string, schema string, out io.Writer) error {
 
 func parseWriteArgs(args []string) (writeArgs, error) {
 	var positional, outboxes []string
+	var hasDelays bool
 	for _, arg := range args {
 		if !strings.HasPrefix(arg, "-") {
 			positional = append(positional, arg)
+			continue
+		}
+		if arg == "--delays" || arg == "-delays" {
+			hasDelays = true
 			continue
 		}
 
@@ -76,7 +89,10 @@ func parseWriteArgs(args []string) (writeArgs, error) {
 	if !ok {
 		return writeArgs{}, errWriteUsage
 	}
-	return writeArgs{dialect: dialect, dir: dir, outboxes: outboxes}, nil
+	if hasDelays && len(outboxes) == 0 {
+		return writeArgs{}, errDelaysNeedOutbox
+	}
+	return writeArgs{dialect: dialect, dir: dir, outboxes: outboxes, hasDelays: hasDelays}, nil
 }
 
 // parseOutboxFlag returns the name in --outbox=NAME, or an empty name for a plain --outbox.

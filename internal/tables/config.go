@@ -43,6 +43,9 @@ type Config struct {
 
 	// outboxes holds the names passed to WithOutboxMigration.
 	outboxes *[]string
+
+	// outboxesWithDelays holds the names passed to WithDelayMigration.
+	outboxesWithDelays *[]string
 }
 
 // Log returns the logger to use at startup.
@@ -62,6 +65,20 @@ func (c *Config) Outboxes() []string {
 		return nil
 	}
 	return *c.outboxes
+}
+
+// AddOutboxWithDelays implements the WithDelayMigration option.
+func (c *Config) AddOutboxWithDelays(name string) {
+	names := append(c.OutboxesWithDelays(), name)
+	c.outboxesWithDelays = &names
+}
+
+// OutboxesWithDelays returns the names passed to WithDelayMigration.
+func (c *Config) OutboxesWithDelays() []string {
+	if c.outboxesWithDelays == nil {
+		return nil
+	}
+	return *c.outboxesWithDelays
 }
 
 // NameLevel implements the WithIsolation option. With no subscriber IDs, the level applies to every

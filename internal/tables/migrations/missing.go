@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -29,13 +30,36 @@ const (
 	mySQLClaimSchemasQuery = "select concat('`', replace(table_schema, '`', '``'), '`') from information_schema.tables where table_name = 'idempotency_claim' order by table_schema <> database(), table_schema limit 100"
 )
 
-// MissingOutboxError returns the error to report when an outbox's table doesn't exist.
+// delayedTableName matches a table of delayed messages, with or without its schema. It captures the
+// outbox's name, which is empty for the default outbox.
+var delayedTableName = regexp.MustCompile(`idempotency_(?:(\w+)_)?outbox` + DelayedSuffix + `$`)
+
+// MissingOutboxError returns the error to report when an outbox's table, or the table for its
+// delayed messages, doesn't exist.
 func MissingOutboxError(table string) error {
+	if match := delayedTableName.FindStringSubmatch(table); match != nil {
+		return missingDelayedTableError(table, match[1])
+	}
+
 	return fmt.Errorf("%w: table %s does not exist; "+
 		"run Migrate, or add it to your migrations with idempotency write-migrations --outbox, "+
 		"or --outbox=NAME if it has a name; "+
 		"if your tool has applied that file before, the table was lost, so restore it or run outbox.Migrate",
 		idempotency.ErrSetup, table)
+}
+
+func missingDelayedTableError(table, outboxName string) error {
+	outboxFlag := "--outbox"
+	if outboxName != "" {
+		outboxFlag += "=" + outboxName
+	}
+
+	return fmt.Errorf("%w: table %s does not exist, and WithDelays needs it; "+
+		"run outbox.Migrate with the same options, including WithDelays, "+
+		`or add the table to your migrations with "idempotency write-migrations DIALECT DIR %s --delays", `+
+		"setting IDEMPOTENCY_SCHEMA if the outbox is not in the default schema; "+
+		"if your tool has applied that file before, the table was lost, so restore it or run outbox.Migrate",
+		idempotency.ErrSetup, table, outboxFlag)
 }
 
 // missingVersionError explains why the store has no recorded version. Both messages offer a fix

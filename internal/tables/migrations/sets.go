@@ -93,6 +93,10 @@ const DelayedSuffix = "_delayed"
 
 // Delayed returns the set for the delayed messages of the outbox s. It's separate from the outbox's
 // own set, so that services that don't delay messages need no migration.
+//
+// The table belongs in the outbox's schema, so callers must pass that schema explicitly rather than
+// let PostgreSQL's search path decide. The table's name can take up 59 of the 63 bytes that
+// PostgreSQL allows, so steps must not build other names from {name}.
 func (s Set) Delayed() Set {
 	return Set{
 		Files:      stepFiles,
@@ -103,8 +107,8 @@ func (s Set) Delayed() Set {
 	}
 }
 
-// Probe returns a query that yields a row if the set's tables exist. It works for parking on MySQL
-// and SQLite, and for outboxes on MySQL.
+// Probe returns a query that yields a row if the set's tables exist. It works for parking and
+// delayed messages on MySQL and SQLite, and for outboxes on MySQL.
 func (s Set) Probe(schemaPrefix string) string {
 	return s.render(s.probeQuery, schemaPrefix)
 }

@@ -12,7 +12,7 @@ import (
 
 func TestEachFolderHasEachStep(t *testing.T) {
 	t.Parallel()
-	for _, set := range []Set{Store, Parking, Outbox} {
+	for _, set := range []Set{Store, Parking, Outbox, Outbox.Delayed()} {
 		newest := func(kind tables.Dialect, isSharded bool) int {
 			set.IsSharded = isSharded
 			steps, err := set.readSteps(kind)
@@ -30,7 +30,7 @@ func TestEachFolderHasEachStep(t *testing.T) {
 		if set.Name != Outbox.Name {
 			require.Equal(t, want, newest(tables.SQLite{}, false), "%s/sqlite", set.Name)
 		}
-		if set.Name != Parking.Name {
+		if set.Name != Parking.Name && set.Name != Outbox.Delayed().Name {
 			require.Equal(t, want, newest(tables.MySQL{}, true), "%s/sharded", set.Name)
 		}
 	}

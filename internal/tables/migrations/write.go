@@ -2,6 +2,7 @@ package migrations
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
@@ -20,7 +21,23 @@ func WriteAll(dir string, dialect tables.Dialect, config tables.Config) error {
 		}
 		sets = append(sets, set)
 	}
+
+	for _, name := range config.OutboxesWithDelays() {
+		outbox, err := NamedOutbox(name)
+		if err != nil {
+			return err
+		}
+		sets = appendIfMissing(sets, outbox)
+		sets = appendIfMissing(sets, outbox.Delayed())
+	}
 	return Write(dir, dialect, config, sets...)
+}
+
+func appendIfMissing(sets []Set, set Set) []Set {
+	if slices.ContainsFunc(sets, func(other Set) bool { return other.Table == set.Table }) {
+		return sets
+	}
+	return append(sets, set)
 }
 
 // Write adds a single migration to a third-party tool's folder, containing every step that isn't in

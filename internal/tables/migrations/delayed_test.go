@@ -1,0 +1,57 @@
+package migrations
+
+import (
+	"regexp"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+func TestDelayedTableIsWrittenOnceAndOnlyOnRequest(t *testing.T) {
+	t.Parallel()
+	createOutboxTable := regexp.MustCompile(`create table if not exists idempotency_(\w*outbox(?:_delayed)?) `)
+
+	for _, dialect := range []tables.Dialect{tables.PostgreSQL{}, tables.MySQL{}, tables.SQLite{}} {
+		var config tables.Config
+		config.AddOutbox("")
+		config.AddOutbox("delayed")
+		config.AddOutboxWithDelays("")
+		config.AddOutboxWithDelays("mail")
+		config.AddOutboxWithDelays("mail")
+		dir := t.TempDir()
+
+		require.NoError(t, WriteAll(dir, dialect, config))
+
+		written, err := readFolder(dir)
+		require.NoError(t, err)
+		var created []string
+		for _, match := range createOutboxTable.FindAllStringSubmatch(written.files[0].content, -1) {
+			created = append(created, match[1])
+		}
+		want := []string{"outbox", "delayed_outbox", "outbox_delayed", "mail_outbox", "mail_outbox_delayed"}
+		require.Equal(t, want, created)
+	}
+}
+
+func TestMissingDelayedTableNamesItsFlags(t *testing.T) {
+	t.Parallel()
+
+	for table, flag := range map[string]string{
+		"idempotency_outbox_delayed":                     "--outbox",
+		"idempotency_shop.idempotency_outbox_delayed":    "--outbox",
+		"`shop`.idempotency_mail_outbox_delayed":         "--outbox=mail",
+		`"a.b".idempotency_idempotency_outbox_delayed`:   "--outbox=idempotency",
+		"main.idempotency_outbox_delayed_outbox_delayed": "--outbox=outbox_delayed",
+	} {
+		err := MissingOutboxError(table)
+
+		require.ErrorIs(t, err, idempotency.ErrSetup)
+		require.ErrorContains(t, err, "DIR "+flag+" --delays")
+		require.ErrorContains(t, err, "including WithDelays")
+	}
+
+	require.NotContains(t, MissingOutboxError("main.idempotency_outbox_delayed_outbox").Error(), "--delays")
+}
