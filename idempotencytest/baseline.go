@@ -115,6 +115,22 @@ func (t *crashTest) checkBaselineWork() *finding {
 		}
 	}
 
+	return t.checkBaselineMessages()
+}
+
+// checkBaselineMessages looks for a message that has escaped the event's transaction.
+func (t *crashTest) checkBaselineMessages() *finding {
+	r := t.baseline
+
+	// A delayed message doesn't reach the broker until it's due, so only its INSERT gives it away.
+	if slices.ContainsFunc(r.statements, statement.delaysOutsideEventTx) {
+		return &finding{
+			problem: "a delayed message was stored outside the event's transaction",
+			cause: "a rollback does not undo it, and a retry stores it again; " +
+				"give the message the handler's context, or return the message from the handler",
+		}
+	}
+
 	for _, msg := range r.published {
 		if msg.duringEventTx && !r.wasInOutbox(msg) {
 			return &finding{

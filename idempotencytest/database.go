@@ -22,7 +22,8 @@ type database interface {
 	// restore brings back the saved rows.
 	restore(ids idMode) error
 
-	// read returns the committed rows.
+	// read returns the committed rows as of a single moment. Otherwise, a delayed message that moves
+	// to its outbox during the read could be missing from both tables.
 	read() (snapshot, error)
 
 	// sessionLeaks describes what handlers have left behind in their sessions, such as locks.

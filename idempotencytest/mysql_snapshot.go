@@ -1,6 +1,7 @@
 package idempotencytest
 
 import (
+	"database/sql"
 	"errors"
 	"fmt"
 	"strings"
@@ -137,7 +138,7 @@ func (m *mysql) restoreRows() error {
 // restoreChangedTables refills the tables that differ from their backups, and returns how many
 // there were.
 func (m *mysql) restoreChangedTables() (int, error) {
-	current, err := m.read()
+	current, err := m.readTables(m.db)
 	if err != nil {
 		return 0, err
 	}
@@ -185,9 +186,19 @@ func (m *mysql) resetAutoIncrement(ids idMode) error {
 }
 
 func (m *mysql) read() (snapshot, error) {
+	tx, err := m.db.BeginTx(m.ctx, &sql.TxOptions{Isolation: sql.LevelRepeatableRead})
+	if err != nil {
+		return nil, err
+	}
+
+	tables, err := m.readTables(tx)
+	return tables, errors.Join(err, tx.Rollback())
+}
+
+func (m *mysql) readTables(db rowSource) (snapshot, error) {
 	tables := make(snapshot)
 	for _, t := range m.tables {
-		result, err := queryTable(m.db, "select "+t.columnList+" from "+quoteMySQLName(t.name))
+		result, err := queryTable(db, "select "+t.columnList+" from "+quoteMySQLName(t.name))
 		if err != nil {
 			return nil, err
 		}

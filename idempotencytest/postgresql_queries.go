@@ -62,14 +62,14 @@ const pgTerminateSessionsSQL = `do $$ begin loop
 	end loop; end $$`
 
 // pgSessionLeaksSQL describes the service's advisory locks and temporary tables. It leaves out the
-// lock on an outbox, which the forwarder may hold at any moment.
+// locks on an outbox and its delayed messages, which the forwarder may hold at any moment.
 //
 // The shift reassembles the 64-bit key that pg_locks shows as two halves. The result of
 // hashtextextended is the key that package outbox locks: a hash of the table's qualified name.
 const pgSessionLeaksSQL = `select 'the advisory lock ' || objid || ' is still held' from pg_locks
 			where locktype = 'advisory' and pid <> pg_backend_pid() and database = (select oid from pg_database where datname = current_database())
 				and (classid::bigint << 32 | objid::bigint) not in (
-					select hashtextextended(relnamespace::regnamespace || '.' || relname, 0) from pg_class where relname like 'idempotency%outbox')
+					select hashtextextended(relnamespace::regnamespace || '.' || relname, 0) from pg_class where relname ~ '^idempotency.*outbox(_delayed)?$')
 		union all select 'the temporary table ' || relname || ' still exists' from pg_class where relpersistence = 't' and relkind = 'r'`
 
 // pgIsWaitingForLockSQL reports whether any session in the database is blocked by a lock.

@@ -103,6 +103,12 @@ func (p *postgresql) execScript(script string) error {
 }
 
 func (p *postgresql) read() (snapshot, error) {
+	tx, err := p.conn.BeginTx(p.ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = tx.Rollback(p.ctx) }()
+
 	checksums, err := p.checksums()
 	if err != nil {
 		return nil, err

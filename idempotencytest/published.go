@@ -23,12 +23,12 @@ type outboxEnvelope struct {
 	Payload []byte `json:"payload"`
 }
 
-// outboxMessages returns the messages that are waiting in outboxes. They count as published,
-// because the forwarder may lag behind or not run in the test at all.
+// outboxMessages returns the messages that are waiting in outboxes, including delayed ones. They
+// count as published, because the forwarder may lag behind or not run in the test at all.
 func (s snapshot) outboxMessages() []publishedMessage {
 	var messages []publishedMessage
 	for name, t := range s {
-		if !isLibraryTable(name) || !strings.HasSuffix(name, "outbox") {
+		if !holdsOutboxMessages(name) {
 			continue
 		}
 
@@ -49,8 +49,13 @@ func (s snapshot) outboxMessages() []publishedMessage {
 	return messages
 }
 
+func holdsOutboxMessages(tableName string) bool {
+	outboxName := strings.TrimSuffix(tableName, "_delayed")
+	return isLibraryTable(tableName) && strings.HasSuffix(outboxName, "outbox")
+}
+
 // envelopeColumn returns the index of the column that holds an outbox's messages. It's named
-// "payload" on PostgreSQL and "envelope" elsewhere.
+// "payload" in a PostgreSQL outbox's main table and "envelope" elsewhere.
 func envelopeColumn(outbox table) int {
 	return slices.IndexFunc(outbox.columns, func(name string) bool { return name == "payload" || name == "envelope" })
 }

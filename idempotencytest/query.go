@@ -5,8 +5,13 @@ import (
 	"strings"
 )
 
+// rowSource is a pool or a transaction.
+type rowSource interface {
+	Query(query string, args ...any) (*sql.Rows, error)
+}
+
 // queryColumn returns the encoded values in the first column of a query's result.
-func queryColumn(db *sql.DB, query string) ([]string, error) {
+func queryColumn(db rowSource, query string) ([]string, error) {
 	var values []string
 	err := forEachRow(db, query, func(_ []string, row []any) {
 		values = append(values, encodeValue(row[0]))
@@ -15,7 +20,7 @@ func queryColumn(db *sql.DB, query string) ([]string, error) {
 }
 
 // queryTable returns the result of a query. If it has no rows, the table has no columns either.
-func queryTable(db *sql.DB, query string) (table, error) {
+func queryTable(db rowSource, query string) (table, error) {
 	var names []string
 	var rows strings.Builder
 	err := forEachRow(db, query, func(columns []string, row []any) {
@@ -26,7 +31,7 @@ func queryTable(db *sql.DB, query string) (table, error) {
 }
 
 // forEachRow runs a query whose column types aren't known in advance, and calls fn for each row.
-func forEachRow(db *sql.DB, query string, fn func(columns []string, row []any)) error {
+func forEachRow(db rowSource, query string, fn func(columns []string, row []any)) error {
 	rows, err := db.Query(query)
 	if err != nil {
 		return err

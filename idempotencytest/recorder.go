@@ -91,7 +91,13 @@ func (r *recorder) addStatementLocked(connID int, text string) *statement {
 	}
 	conn.isBusy = true
 
-	stmt := &statement{connID: connID, text: text, inHandler: r.runningHandlers > 0, inEventTx: conn.hasClaim}
+	stmt := &statement{
+		connID:        connID,
+		text:          text,
+		inHandler:     r.runningHandlers > 0,
+		inEventTx:     conn.hasClaim,
+		duringEventTx: r.hasOpenEventTxLocked(),
+	}
 	r.statements = append(r.statements, stmt)
 
 	accessesData := stmt.accessesServiceData()

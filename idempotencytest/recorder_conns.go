@@ -62,6 +62,10 @@ func (r *recorder) hasOpenEventTx() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
+	return r.hasOpenEventTxLocked()
+}
+
+func (r *recorder) hasOpenEventTxLocked() bool {
 	for _, conn := range r.conns {
 		if conn.hasClaim {
 			return true

@@ -24,6 +24,7 @@ const (
 // Run checks that your service applies each event exactly once despite crashes, SQL errors,
 // shutdowns and concurrent events. It delivers the events normally, then again for each failure
 // scenario, and fails the test if the tables, published messages or recorded effects differ.
+// Delayed messages count as published once the outbox has stored them, so Run never waits for them.
 //
 // server is one of:
 //

@@ -130,16 +130,21 @@ func (s *sqlite) read() (snapshot, error) {
 		return nil, err
 	}
 
-	names, err := queryColumn(db, "select name from sqlite_master where type = 'table' and name not like 'sqlite_%'")
+	tx, err := db.Begin()
+	if err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+
+	names, err := queryColumn(tx, "select name from sqlite_master where type = 'table' and name not like 'sqlite_%'")
 	errs := []error{err}
 
 	tables := make(snapshot)
 	for _, name := range names {
-		tables[name], err = queryTable(db, `select * from "`+name+`"`)
+		tables[name], err = queryTable(tx, `select * from "`+name+`"`)
 		errs = append(errs, err)
 	}
 
-	errs = append(errs, db.Close())
+	errs = append(errs, tx.Rollback(), db.Close())
 	return tables, errors.Join(errs...)
 }
 

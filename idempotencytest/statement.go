@@ -10,13 +10,14 @@ const (
 	// libraryTablesPattern spells out the library's table names, because a service's own tables and
 	// columns may start with "idempotency_" too.
 	libraryTablesPattern = `idempotency_(claim|produced_message|call|failure|change|` +
-		`parked(_name|_gate|_version)?|schema|(\w+_)?outbox(_lease)?)`
+		`parked(_name|_gate|_version)?|schema|(\w+_)?outbox(_lease|_delayed)?)`
 
 	// libraryCallsPattern matches the library's statements that don't name a table. They set up a
-	// session, wait for standbys or lock an outbox.
+	// session, wait for standbys, lock an outbox or find the messages that have just moved to one.
 	libraryCallsPattern = `'idempotency\.encoding'|` +
 		`pg_logical_emit_message\(true, 'idempotency'|` +
-		`pg_try_advisory_xact_lock\(hashtextextended\(`
+		`pg_(try_)?advisory_xact_lock\(hashtextextended\(|` +
+		`^select last_insert_rowid\(\) - \? \+ 1,`
 )
 
 // The proxies see only SQL text, so these patterns tell who sent a statement and what it does.
@@ -25,6 +26,9 @@ var (
 
 	librarySQL = regexp.MustCompile(`\b` + libraryTablesPattern + `\b|` + libraryCallsPattern)
 	claimSQL   = regexp.MustCompile(`(?i)\binsert into \S*\bidempotency_claim\b`)
+
+	// delaySQL matches a statement that stores a delayed message.
+	delaySQL = regexp.MustCompile(`(?i)\binsert into \S*\bidempotency_(\w+_)?outbox_delayed\b`)
 
 	// controlSQL matches a statement that starts by controlling the transaction or the session.
 	controlSQL = regexp.MustCompile(`(?i)^(begin|start|commit|end|rollback|savepoint|release|pragma|set|do)\b`)
@@ -51,6 +55,9 @@ type statement struct {
 	// inEventTx is true if the statement ran in an event's transaction, meaning one that has
 	// inserted a claim.
 	inEventTx bool
+
+	// duringEventTx is true if an event's transaction was open on any connection at the time.
+	duringEventTx bool
 
 	// endedEventTx is true if the statement committed or rolled back an event's transaction.
 	endedEventTx bool
@@ -82,6 +89,12 @@ func (s statement) accessesServiceData() bool {
 // writesOutsideEventTx reports whether the statement may be a write that no claim protects.
 func (s statement) writesOutsideEventTx() bool {
 	return !s.inEventTx && s.accessesServiceData() && !selectSQL.MatchString(s.text)
+}
+
+// delaysOutsideEventTx reports whether the statement stores a delayed message that would survive
+// the rollback of the event in progress.
+func (s statement) delaysOutsideEventTx() bool {
+	return s.duringEventTx && !s.inEventTx && delaySQL.MatchString(s.text)
 }
 
 // isFaultTarget reports whether a later run can inject a fault at the statement.

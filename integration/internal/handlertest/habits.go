@@ -76,6 +76,7 @@ func Habits(t *testing.T, server string, open func(s *idempotencytest.Service) A
 	h := habits{server, open}
 	for name, test := range map[string]func(t *testing.T){
 		"publish": h.publish, "goroutine": h.goroutine, "memory": h.memory, "mark": h.mark, "left out": h.leftOut,
+		"delay": h.delay,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -158,8 +159,8 @@ func (h habits) publish(t *testing.T) {
 	h.replacedPublisher(t)
 }
 
-func (a App) publisher(broker message.Publisher) *outbox.Publisher {
-	publisher, err := outbox.OpenPublisher(a.Context(), a.SQL, broker)
+func (a App) publisher(broker message.Publisher, opts ...outbox.Option) *outbox.Publisher {
+	publisher, err := outbox.OpenPublisher(a.Context(), a.SQL, broker, opts...)
 	require.NoError(a, err)
 	a.Cleanup(func() { require.NoError(a, publisher.Shutdown()) })
 	return publisher

@@ -103,9 +103,11 @@ func TestLockOfAForwarderIsNoFinding(t *testing.T) {
 		pool, store := open(s)
 		db := stdlib.OpenDBFromPool(newPool(s))
 		s.Cleanup(func() { _ = db.Close() })
-		require.NoError(s, outbox.Migrate(s.Context(), db))
-		_, err := pool.Exec(s.Context(), "select pg_try_advisory_lock(hashtextextended('public.idempotency_outbox', 0))")
-		require.NoError(s, err)
+		require.NoError(s, outbox.Migrate(s.Context(), db, outbox.WithDelays()))
+		for _, table := range []string{"public.idempotency_outbox", "public.idempotency_outbox_delayed"} {
+			_, err := pool.Exec(s.Context(), "select pg_try_advisory_lock(hashtextextended($1, 0))", table)
+			require.NoError(s, err)
+		}
 		return s.Handle(store, idempotency.ConsumerHandler(createLabel))
 	}, handlertest.OrderPlaced("O-104"))
 }
