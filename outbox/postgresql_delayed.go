@@ -35,7 +35,9 @@ func (p postgreSQL) openDelayed(ctx context.Context, db *sql.DB, cfg config) (de
 	}
 
 	d := postgreSQLDelayed{outbox: p}
-	migrations.CheckCitus(ctx, db, cfg.log(), d.tableName())
+	if err := migrations.RequireCitusTrigger(ctx, db, cfg.log(), d.tableName()); err != nil {
+		return nil, err
+	}
 	return d, nil
 }
 

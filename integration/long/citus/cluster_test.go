@@ -65,7 +65,7 @@ func newCluster(t *testing.T, store string, followsGuide bool) cluster {
 	killtest.Must(sqlstore.Open(t.Context(), c.admin, sqlstore.PostgreSQL(), sqlstore.WithLogger(log.Logger())))
 	require.Len(t, log.With("ERROR", "Citus commits this table apart"), 1, "Open came before the first distributed table")
 	for _, box := range outboxes {
-		require.NoError(t, outbox.Migrate(t.Context(), c.admin, outbox.WithName(box)))
+		require.NoError(t, outbox.Migrate(t.Context(), c.admin, outbox.WithName(box), outbox.WithDelays()))
 	}
 	c.Exec(c.admin, citustest.Role(t, name, name))
 	c.Exec(c.admin, `create table effect (id bigserial, kind text, event_key int, number int, batch_size int);

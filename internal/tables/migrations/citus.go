@@ -3,8 +3,10 @@ package migrations
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"log/slog"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
@@ -17,8 +19,33 @@ import (
 // every event's transaction begins with its claim, the store's other tables don't need to be
 // checked.
 func CheckCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table string) {
+	if state, ok := inspectCitus(ctx, db, log, table); ok {
+		logCitusProblem(ctx, log, state, table)
+	}
+}
+
+// RequireCitusTrigger is the stricter form of [CheckCitus] for a table of delayed messages. If Citus
+// is in use and the trigger is missing, it returns an error that wraps [idempotency.ErrSetup].
+func RequireCitusTrigger(ctx context.Context, db *sql.DB, log *slog.Logger, table string) error {
+	state, ok := inspectCitus(ctx, db, log, table)
+	if !ok {
+		return nil
+	}
+	if state.isInUse && !state.hasTrigger {
+		return fmt.Errorf("%w: WithDelays: Citus commits table %s apart from your rows, "+
+			"so a crash can lose a delayed message; add the trigger from docs/guides/citus.md to that table",
+			idempotency.ErrSetup, table)
+	}
+
+	logCitusProblem(ctx, log, state, table)
+	return nil
+}
+
+// inspectCitus returns false if Citus isn't installed or its catalog can't be read. It logs the
+// second case.
+func inspectCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table string) (citusState, bool) {
 	if !isCitusInstalled(ctx, db) {
-		return
+		return citusState{}, false
 	}
 
 	state, err := readCitusState(ctx, db, table)
@@ -26,8 +53,12 @@ func CheckCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table string)
 		log.ErrorContext(ctx,
 			"idempotency: cannot confirm that Citus commits this table with your rows; see docs/guides/citus.md",
 			"table", table, "err", err)
-		return
+		return citusState{}, false
 	}
+	return state, true
+}
+
+func logCitusProblem(ctx context.Context, log *slog.Logger, state citusState, table string) {
 	if state.hasTrigger && state.mayDelete {
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/citustest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -92,6 +93,41 @@ func TestCitusIsReportedByEachOutbox(t *testing.T) {
 	}
 }
 
+func TestCitusRefusesDelaysWithoutTheTrigger(t *testing.T) {
+	t.Parallel()
+	const table = "idempotency_" + citustest.OutboxName + "_outbox_delayed"
+	s := newStandIn(t, "drop trigger two_phase on "+table)
+	var log logtest.Log
+	start := func(opts ...outbox.Option) error {
+		_, err := outbox.New(t.Context(), s.db, append(opts, outbox.WithLogger(log.Logger()))...)
+		return err
+	}
+
+	err := start(outbox.WithName(citustest.OutboxName), outbox.WithDelays())
+
+	require.ErrorIs(t, err, idempotency.ErrSetup)
+	require.Regexp(t, table+" .*docs/guides/citus.md", err)
+	require.NoError(t, start(outbox.WithName(citustest.OutboxName)), "without the option, the table doesn't matter")
+	require.NoError(t, start(outbox.WithDelays()), "the default outbox has followed the guide")
+	require.Empty(t, log.With())
+}
+
+func TestCitusAllowsDelaysUnlessItIsKnownToBeInUse(t *testing.T) {
+	t.Parallel()
+	for change, want := range map[string]string{
+		"delete from pg_dist_partition":                  "before you distribute a table",
+		"revoke select on pg_dist_partition from public": "cannot confirm",
+	} {
+		s := newStandIn(t, "drop trigger two_phase on idempotency_outbox_delayed;"+change)
+		var log logtest.Log
+
+		_, err := outbox.New(t.Context(), s.db, outbox.WithDelays(), outbox.WithLogger(log.Logger()))
+
+		require.NoError(t, err)
+		require.Len(t, log.With(want, "idempotency_outbox_delayed"), 1, log.With())
+	}
+}
+
 func TestCitusIsNotReportedToOperators(t *testing.T) {
 	t.Parallel()
 	s := newStandIn(t, "drop trigger two_phase on idempotency_claim")
@@ -133,8 +169,8 @@ func newStandIn(t *testing.T, change string) standIn {
 	t.Cleanup(func() { exec("drop schema "+quoted+" cascade", "drop role if exists "+role) })
 	_, err := postgres.Open(t.Context(), owner.pool)
 	require.NoError(t, err)
-	require.NoError(t, outbox.Migrate(t.Context(), owner.db))
-	require.NoError(t, outbox.Migrate(t.Context(), owner.db, outbox.WithName(citustest.OutboxName)))
+	require.NoError(t, outbox.Migrate(t.Context(), owner.db, outbox.WithDelays()))
+	require.NoError(t, outbox.Migrate(t.Context(), owner.db, outbox.WithDelays(), outbox.WithName(citustest.OutboxName)))
 	exec(citusCatalogue, citustest.Role(t, role, quoted), citustest.Statements(t, quoted), change)
 	return connect(role)
 }
