@@ -11,7 +11,9 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
@@ -23,8 +25,8 @@ import (
 // erasure executes the statements of the manual.
 func erasure(t *testing.T, d dbtest.Driver) {
 	s := newService(t, d)
-	require.NoError(t, outbox.Migrate(t.Context(), s.Pool))
-	box, err := outbox.New(t.Context(), s.Pool)
+	require.NoError(t, outbox.Migrate(t.Context(), s.Pool, outbox.WithDelays()))
+	box, err := outbox.New(t.Context(), s.Pool, outbox.WithDelays())
 	require.NoError(t, err)
 	if !d.Is("SQLite") {
 		s.park("corrected", "nobody")
@@ -39,7 +41,9 @@ func erasure(t *testing.T, d dbtest.Driver) {
 			if d.Is("SQLite") {
 				mail.Metadata.Set("to", address)
 			}
-			return cmp.Or(dbtest.ErrorOf(welcome.Once(ctx, address, address)), box.Publish("mails", mail))
+			reminder := mail.CopyWithContext()
+			delay.Message(reminder, delay.For(time.Hour))
+			return cmp.Or(dbtest.ErrorOf(welcome.Once(ctx, address, address)), box.Publish("mails", mail, reminder))
 		})("signed-up/" + address)
 	}
 	for i, address := range []string{"kari@example.com", "ola@example.com"} {
@@ -58,7 +62,7 @@ func erasure(t *testing.T, d dbtest.Driver) {
 	}
 
 	dbtest.ExecuteAll(t, s.Pool, contents...)
-	requireOneRow("parked", "failure", "produced_message", "outbox", "call where request like '%example%'")
+	requireOneRow("parked", "failure", "produced_message", "outbox", "outbox_delayed", "call where request like '%example%'")
 	require.ErrorContains(t, greet("kari@example.com"), "its saved request was erased")
 	require.Equal(t, 2, calls)
 
@@ -75,12 +79,13 @@ func erasingStatements(t *testing.T, d dbtest.Driver) (contents, ids []string) {
 	require.NoError(t, err)
 	_, section, _ := strings.Cut(string(page), "## Erase")
 	blocks := regexp.MustCompile("(?s)```sql\n(.*?);\n```").FindAllStringSubmatch(section, -1)
-	first, second := blocks[0][1], blocks[2][1]
+	first, second := blocks[3][1]+";\n"+blocks[0][1], blocks[2][1]
+	onMySQL := blocks[4][1] + ";\n" + blocks[1][1]
 	switch {
 	case d.Is("MySQL"):
-		first, second = blocks[1][1], strings.Replace(second, " key ", " call_key ", 1)
+		first, second = onMySQL, strings.Replace(second, " key ", " call_key ", 1)
 	case d.Is("SQLite"):
-		first = regexp.MustCompile(`,\s+from_base64.*'\)\)\)`).ReplaceAllString(blocks[1][1], "")
+		first = regexp.MustCompile(`,\s+from_base64.*'\)\)\)`).ReplaceAllString(onMySQL, "")
 	}
 	return strings.Split(first, ";\n"), strings.Split(second, ";\n")
 }
