@@ -74,7 +74,7 @@ with policy as (
 	select current_user::text, c.relname::text, command.name
 	from pg_class c, (values ('r', 'select'), ('a', 'insert'), ('d', 'delete'), ('w', 'update')) command (code, name)
 	where c.relnamespace = to_regnamespace($1) and c.relname like 'idempotency\_%' and c.relkind in ('r', 'p') and row_security_active(c.oid)
-	and (c.relname = $2 or $2 = 'idempotency_claim' and right(c.relname, 7) <> '_outbox') and has_table_privilege(c.oid, command.name)
+	and (c.relname = $2 or $2 = 'idempotency_claim' and c.relname !~ '_outbox(_delayed)?$') and has_table_privilege(c.oid, command.name)
 	and (command.name <> 'update' or c.relname not in ('idempotency_claim', 'idempotency_produced_message')) -- which are never updated
 	and (
 	not exists (select from policy p where p.polrelid = c.oid and p.polcmd in ('*', command.code) and p.polpermissive and p.is_open)
