@@ -30,6 +30,8 @@ type database struct {
 	// goose takes driver and source, and golang-migrate takes url. Both give up if they wait for a lock.
 	driver, source, url string
 	outboxes            []string
+	// hasDelays gives each outbox a table for delayed messages.
+	hasDelays bool
 	// catalogue has queries that describe the library's tables.
 	catalogue []string
 }
@@ -86,13 +88,28 @@ func newSQLite(t *testing.T) database {
 	}
 }
 
+// withDelays switches to outboxes with delays, whose names could collide or be truncated.
+func (d database) withDelays() database {
+	long := strings.Repeat("x", 31)
+	d.outboxes = []string{"", "delayed", "outbox_delayed", long + "1", long + "2"}
+	d.hasDelays = true
+	return d
+}
+
+func (d database) outboxOptions(name string) []outbox.Option {
+	if d.hasDelays {
+		return []outbox.Option{outbox.WithName(name), outbox.WithDelays()}
+	}
+	return []outbox.Option{outbox.WithName(name)}
+}
+
 // open lets the library create the tables itself.
 func (d database) open(t *testing.T) database {
 	t.Helper()
 	_, err := sqlstore.Open(t.Context(), d.DB, d.dialect, sqlstore.RequireLatest())
 	require.NoError(t, err)
 	for _, name := range d.outboxes {
-		require.NoError(t, outbox.Migrate(t.Context(), d.DB, outbox.WithName(name)))
+		require.NoError(t, outbox.Migrate(t.Context(), d.DB, d.outboxOptions(name)...))
 	}
 	return d
 }
@@ -100,7 +117,11 @@ func (d database) open(t *testing.T) database {
 func (d database) writeMigrations(t *testing.T, dir string, opts ...sqlstore.Option) {
 	t.Helper()
 	for _, name := range d.outboxes {
-		opts = append(opts, sqlstore.WithOutboxMigration(name))
+		if d.hasDelays {
+			opts = append(opts, sqlstore.WithDelayMigration(name))
+		} else {
+			opts = append(opts, sqlstore.WithOutboxMigration(name))
+		}
 	}
 	require.NoError(t, sqlstore.WriteMigrations(dir, d.dialect, opts...))
 }
@@ -111,7 +132,7 @@ func (d database) tables(t *testing.T) (lines []string) {
 	_, err := sqlstore.New(t.Context(), d.DB, d.dialect)
 	require.NoError(t, err)
 	for _, name := range d.outboxes {
-		_, err := outbox.New(t.Context(), d.DB, outbox.WithName(name))
+		_, err := outbox.New(t.Context(), d.DB, d.outboxOptions(name)...)
 		require.NoError(t, err)
 	}
 	for _, query := range d.catalogue {

@@ -17,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/tooltest"
+	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -57,12 +58,22 @@ func TestTools(t *testing.T) {
 	tools := map[string]tool{"GolangMigrate": golangMigrate, "Goose": goose}
 	for kind, create := range map[string]func(*testing.T) database{"PostgreSQL": newPostgreSQL, "MySQL": newMySQL, "SQLite": newSQLite} {
 		want := create(t).open(t).tables(t)
+		wantDelays := create(t).withDelays().open(t).tables(t)
 		for name, tool := range tools {
+			run(name+"/"+kind+"/DelaysLater", func(t *testing.T) {
+				tool.testDelaysLater(t, create(t).withDelays(), wantDelays)
+			})
+			run(name+"/"+kind+"/DelaysAfterOpen", func(t *testing.T) {
+				tool.testAfterOpen(t, create(t).withDelays(), wantDelays)
+			})
 			run(name+"/"+kind+"/UpDownUp", func(t *testing.T) { tool.testUpDownUp(t, create(t), want) })
 			run(name+"/"+kind+"/AfterOpen", func(t *testing.T) { tool.testAfterOpen(t, create(t), want) })
 			run(name+"/"+kind+"/Formatted", func(t *testing.T) { tool.testFormatted(t, create(t), want) })
 			if kind != "SQLite" {
 				run(name+"/"+kind+"/OtherSchema", func(t *testing.T) { tool.testOtherSchema(t, create(t), create(t), want) })
+				run(name+"/"+kind+"/DelaysInOtherSchema", func(t *testing.T) {
+					tool.testOtherSchema(t, create(t).withDelays(), create(t).withDelays(), wantDelays)
+				})
 			}
 		}
 	}
@@ -109,6 +120,28 @@ func (c tool) testUpDownUp(t *testing.T, d database, want []string) {
 
 	require.Equal(t, want, d.tables(t))
 	require.Equal(t, []string{"O-104"}, d.column(t, "select event_id from idempotency_claim"))
+}
+
+// testDelaysLater turns on delays in a service whose migrations already create its outboxes.
+func (c tool) testDelaysLater(t *testing.T, d database, want []string) {
+	t.Helper()
+	dir := c.newFolder(t)
+	withoutDelays := d
+	withoutDelays.hasDelays = false
+	withoutDelays.writeMigrations(t, dir)
+	c.run(t, d, dir, "up")
+
+	_, err := outbox.New(t.Context(), d.DB, d.outboxOptions("outbox_delayed")...)
+	require.ErrorContains(t, err, "--outbox=outbox_delayed --delays")
+
+	d.writeMigrations(t, dir)
+	d.writeMigrations(t, dir)
+	withoutDelays.writeMigrations(t, dir)
+	c.run(t, d, dir, "up")
+
+	require.Len(t, names(t, dir), len(c.own)+2*len(c.added))
+	require.Equal(t, want, d.tables(t))
+	require.Equal(t, want, withoutDelays.tables(t))
 }
 
 func (c tool) testFormatted(t *testing.T, d database, want []string) {

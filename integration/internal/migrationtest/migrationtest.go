@@ -4,12 +4,14 @@ package migrationtest
 
 import (
 	"database/sql"
+	"strings"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
@@ -32,6 +34,7 @@ func Run(t *testing.T, d dbtest.Driver) {
 		"Parking":        func(t *testing.T, db *sql.DB, d sqlstore.Dialect) { Open(t, &migrations.Parking, db, d) },
 		"ParkingMigrate": testParkingMigrate,
 		"NewDatabase":    testNewDatabase,
+		"Delayed":        testDelayed,
 		"Outboxes": func(t *testing.T, db *sql.DB, _ sqlstore.Dialect) {
 			Outbox(t, db, "idempotency_outbox")
 			Outbox(t, db, "idempotency_billing_outbox", outbox.WithName("billing"))
@@ -65,6 +68,24 @@ func Sharded(t *testing.T, db *sql.DB) {
 func Outbox(t *testing.T, db *sql.DB, table string, opts ...outbox.Option) {
 	update(t, &migrations.Outbox, db, table, func() error { return outbox.Migrate(t.Context(), db, opts...) }, nil)
 	require.NoError(t, dbtest.ErrorOf(outbox.New(t.Context(), db, opts...)))
+}
+
+// testDelayed uses the longest name, since SQLite's version table adds a suffix to it.
+func testDelayed(t *testing.T, db *sql.DB, d sqlstore.Dialect) {
+	name := strings.Repeat("x", 32)
+	require.NoError(t, outbox.Migrate(t.Context(), db, outbox.WithName(name)))
+	outboxSet, err := migrations.NamedOutbox(name)
+	require.NoError(t, err)
+
+	set := outboxSet.Delayed()
+	dialects := map[sqlstore.Dialect]tables.Dialect{
+		sqlstore.PostgreSQL(): tables.PostgreSQL{},
+		sqlstore.MySQL():      tables.MySQL{},
+		sqlstore.SQLite():     tables.SQLite{},
+	}
+	update(t, &set, db, set.Table, func() error { return set.Migrate(t.Context(), dialects[d], db, tables.Config{}) }, nil)
+
+	require.NoError(t, dbtest.ErrorOf(outbox.New(t.Context(), db, outbox.WithName(name), outbox.WithDelays())))
 }
 
 func testParkingMigrate(t *testing.T, db *sql.DB, d sqlstore.Dialect) {

@@ -12,9 +12,11 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"time"
 	"unicode/utf8"
 
 	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/stretchr/testify/require"
@@ -40,7 +42,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"Returned": func(t *testing.T, d dbtest.Driver) { testReturned(t, storeOf(t, d, d.Open(t))) },
 		"Parked":   testParked,
 	})
-	drivers.WithWAL().Run(t, dbtest.Scenarios{"Outbox": testOutbox})
+	drivers.WithWAL().Run(t, dbtest.Scenarios{"Outbox": testOutbox, "Delayed": testDelayed})
 	t.Run("Returned/MemStore", func(t *testing.T) { testReturned(t, idempotencytest.NewMemStore()) })
 }
 
@@ -207,5 +209,43 @@ func testOutbox(t *testing.T, d dbtest.Driver) {
 		}
 		outboxtest.AwaitEmpty(t, box)
 		stop()
+	}
+}
+
+// releasedEnvelope is a delayed message as it's stored in users' databases. Such a row can wait
+// through any number of upgrades, so this text must never change.
+const releasedEnvelope = `{"destination_topic":"labels","uuid":"old","payload":"Ty0xMDQ=","metadata":{"event_id":"R-1"}}`
+
+func testDelayed(t *testing.T, d dbtest.Driver) {
+	s := d.Open(t)
+	box := outboxtest.Open(t, s.Pool, outbox.WithDelays())
+	dbtest.ExecuteAll(t, s.Pool,
+		"insert into idempotency_outbox_delayed (due_at, envelope) values ('2020-01-01', '"+releasedEnvelope+"')")
+	want := []*message.Message{{UUID: "old", Payload: []byte("O-104"), Metadata: message.Metadata{"event_id": "R-1"}}}
+
+	handle := newMiddleware(t, storeOf(t, d, s)).Middleware(func(event *message.Message) ([]*message.Message, error) {
+		for _, msg := range draw() {
+			if !utf8.ValidString(fmt.Sprint(msg.Metadata)) {
+				continue
+			}
+			want = append(want, msg)
+
+			delayed := msg.Copy()
+			delayed.SetContext(event.Context())
+			delay.Message(delayed, delay.For(time.Hour))
+			require.NoError(t, box.Publish("labels", delayed))
+		}
+		return nil, nil
+	})
+	require.NoError(t, dbtest.ErrorOf(handle(message.NewMessage("event", nil))))
+	require.Equal(t, len(want), dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_outbox_delayed"))
+
+	dbtest.ExecuteAll(t, s.Pool, "update idempotency_outbox_delayed set due_at = '2020-01-01' where id > 0")
+	broker := outboxtest.NewBroker()
+	stop := outboxtest.Forward(t, box, broker)
+	defer stop()
+
+	for _, msg := range want {
+		requireSame(t, msg, broker.Next(t))
 	}
 }

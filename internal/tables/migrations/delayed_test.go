@@ -8,6 +8,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/goldentest"
 )
 
 func TestDelayedTableIsWrittenOnceAndOnlyOnRequest(t *testing.T) {
@@ -54,4 +55,20 @@ func TestMissingDelayedTableNamesItsFlags(t *testing.T) {
 	}
 
 	require.NotContains(t, MissingOutboxError("main.idempotency_outbox_delayed_outbox").Error(), "--delays")
+}
+
+// Users have copies of these steps in their migration folders, so a change needs a new step.
+func TestGoldenDelayedTable(t *testing.T) {
+	t.Parallel()
+	stepsFor := func(dialect tables.Dialect) []string {
+		steps, err := Outbox.Delayed().Steps(dialect, "")
+		require.NoError(t, err)
+		return steps
+	}
+	type delayed struct{ PostgreSQL, MySQL, SQLite []string }
+
+	var file goldentest.File
+	file.AddFields(delayed{stepsFor(tables.PostgreSQL{}), stepsFor(tables.MySQL{}), stepsFor(tables.SQLite{})})
+
+	file.Check(t, "delayed")
 }
