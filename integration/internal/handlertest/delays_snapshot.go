@@ -41,7 +41,7 @@ func (h habits) delayMovedDuringSnapshot(t *testing.T) {
 		swapper.Go(func() {
 			for wait.Sleep(ctx, 100*time.Microsecond) {
 				// On SQLite, a swap fails while the handler holds the write lock.
-				if err := swapMessages(a.Context(), db, swaps.Load()); err == nil {
+				if err := swapMessages(context.WithoutCancel(ctx), db, swaps.Load()); err == nil {
 					swaps.Add(1)
 				}
 			}
