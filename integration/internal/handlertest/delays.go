@@ -52,7 +52,7 @@ func (h habits) delay(t *testing.T) {
 		}
 	}, `went to [] instead of ["reminders"]`)
 
-	t.Run("without the context", h.delayWithoutContext)
+	h.delayWithoutContext(t)
 	t.Run("returned", h.returnedDelay)
 	t.Run("in a batch", h.delayInBatch)
 	t.Run("due during the next event", h.delayDueDuringNextEvent)
@@ -60,25 +60,31 @@ func (h habits) delay(t *testing.T) {
 }
 
 func (h habits) delayWithoutContext(t *testing.T) {
-	t.Parallel()
-	start := h.start(func(a App) *message.Router {
+	forgetContext := func(a App) habit {
 		publisher := a.publisher(a.Broker, outbox.WithDelays(), outbox.WithName("mail"))
-		return a.Handle(a.Store, func(*message.Message) error {
+		return func(context.Context) error {
 			// The fixed UUID makes a second copy look like a harmless duplicate.
-			msg := reminder(a.Context(), "")
-			msg.UUID = "R-1"
+			msg := message.NewMessage("R-1", nil)
+			delay.Message(msg, delay.For(time.Hour))
 			return publisher.Publish("reminders", msg)
-		})
-	})
-
-	finding := Find(t, h.server, start, OrderPlaced("O-104"))
-
-	problem := "stored outside the event's transaction"
-	if h.isSQLite() {
-		// The handler holds the only write lock, so Publish waits until it times out.
-		problem = "store a delayed message"
+		}
 	}
-	RequireParts(t, finding, problem, "the handler's context")
+	h.try(t, "without the context", forgetContext, "never processed", "needs the handler's context")
+
+	// On SQLite, a goroutine's message can't escape, because the handler holds the only write lock.
+	if h.isSQLite() {
+		return
+	}
+
+	// The outbox can't tell that a goroutine belongs to a handler, so it accepts the message.
+	h.try(t, "without the context in a goroutine", func(a App) habit {
+		publish := forgetContext(a)
+		return func(ctx context.Context) error {
+			result := make(chan error)
+			go func() { result <- publish(ctx) }()
+			return <-result
+		}
+	}, "stored outside the event's transaction", "the handler's context")
 }
 
 func (h habits) returnedDelay(t *testing.T) {
