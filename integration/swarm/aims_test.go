@@ -20,6 +20,8 @@ const (
 
 	deploying = noFaults + noFlaws + "hides-ended-context=on restarts=on two-handlers=on two-instances= timeout= call= slow-events= long-run= long-outage= "
 
+	delaying = "outbox=plain|keyed delays=metadata|context backlog= long-run= long-outage= call= "
+
 	parkingBatches = "handler=ordered delivery=keyed parking=ordered two-handlers=on refused-commits=on retries=0 lag=on " +
 		"parking-limit= long-outage= long-run= call= outbox= left-out= bad-database= crashes= discard= skip= correct= retry= "
 )
@@ -41,6 +43,8 @@ var aims = map[string]string{
 	"Only the committed run publishes and runs AfterCommit":            "outbox=plain one-publisher=on errors=on backlog=",
 	"No returned message is lost":                                      "handler=plain returns=on failing-middleware=on poison-queue=on outer-retry=",
 	"No message of the outbox is lost":                                 "outbox=plain one-publisher=on ignores-errors=on restarts=on",
+	"A delayed message is never early":                                 delaying + noFaults + "handler=plain returns=on one-publisher=on",
+	"A delayed message is never lost":                                  delaying + "handler=plain returns=on one-publisher=on bad-database=on cuts=on lost-commits=on crashes=on",
 	"A shutdown forwards its messages or logs that they stay":          "outbox=plain|keyed one-publisher=on restarts=on bad-publisher=on backlog=",
 	"No returned message stays stored":                                 "handler=plain returns=on failing-middleware=on poison-queue= outer-retry= broker-drops=on next-handler= outbox=",
 	"A message leaves as the handler made it":                          "handler=plain returns=on encrypting-publisher=on bad-publisher=on",
@@ -118,6 +122,6 @@ func TestRules(t *testing.T) {
 
 func playAimed(t *testing.T, seeds uint64, aim string) {
 	t.Helper()
-	// A pause makes a seed longer, and a discard takes events away from the rule.
-	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= discard-key= "+aim, new(pairs))
+	// Pauses and delays make a seed longer, and a discard takes events away from the rule.
+	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= delays= discard-key= "+aim, new(pairs))
 }

@@ -139,7 +139,13 @@ func (c *course) isDone() bool { return len(c.effects) > 0 }
 // isNewlyDone leaves out the events from before the run.
 func (c *course) isNewlyDone() bool { return c.isDone() && c.age == 0 }
 
-// hasPublished reports whether all messages that the committed run has sent on one way have reached the broker.
+// arrivals returns the handler's messages that have reached the broker, including duplicates.
+func (c *course) arrivals() []entry {
+	return slices.Concat(c.find(returned, c.subject), c.find(forwarded, c.subject), c.find(delayed, c.subject))
+}
+
+// hasPublished reports whether all immediate messages that the committed run has sent on one way
+// have reached the broker.
 func (c *course) hasPublished(way kind) bool { return c.hasPublishedBefore(way, math.MaxInt) }
 
 // hasPublishedBefore is [course.hasPublished] at the time of an entry of the history.

@@ -190,6 +190,13 @@ func (c *course) wasDroppedWhileHalfDone() bool {
 	})
 }
 
+// mayLackReturnedMessages reports whether the event's returned messages were discarded or may still
+// be waiting. After a crash, they can stay stored for 16 minutes. Only a simulated run waits for that.
+func (c *course) mayLackReturnedMessages() bool {
+	mayWait := c.hasStoredMessages && (c.hasRealClock() || !c.isRepaired.Load())
+	return mayWait || c.wasDroppedAfterCommit()
+}
+
 // wasDroppedAfterCommit reports whether a person has discarded the parked event of a handler that had committed, with its messages.
 func (c *course) wasDroppedAfterCommit() bool {
 	return slices.ContainsFunc(c.find(dropped, c.subject), func(e entry) bool { return e.detail != "0" })

@@ -51,6 +51,8 @@ var (
 	onePublisher = toggle("one-publisher").onlyIf(having(usesOutbox))
 	// Start gets no router and a context that outlasts it, so Shutdown forwards what is left to the unknown publisher.
 	finishes = choice("shutdown-forwards", off, "on", "on").onlyIf(having(onePublisher))
+	// Most events also have delayed messages. The value says where the handler sets the delay.
+	delays = choice("delays", off, off, "metadata", "context").onlyIf(having(usesOutbox))
 	// Like a GoChannel, the publisher silently drops returned messages once the router's context has ended.
 	goChannel = choice("gochannel", off, off, "on").onlyIf(having(returns))
 	// WithHandlers leaves out a further handler, which shares the store's DB, the publisher and parking.Wrap.

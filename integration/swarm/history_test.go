@@ -28,6 +28,8 @@ const (
 	ranAfterCommit kind = "AfterCommit ran"
 	returned       kind = "returned message published"
 	forwarded      kind = "outbox message published"
+	delayed        kind = "delayed message published"
+	early          kind = "delayed message is early by"
 	audited        kind = "left-out handler published"
 	notified       kind = "follower's message published"
 	hidError       kind = "handler hides the end of its context"

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -16,7 +17,8 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// roles returns a name for each message that a handler sends for an event on one way, which is returned or forwarded.
+// roles returns a name for each immediate message that a handler sends for an event on one way,
+// which is returned or forwarded.
 func (r *run) roles(e *event, way kind) (roles []string) {
 	if !r.has(map[kind]*feature{returned: returns, forwarded: usesOutbox}[way]) {
 		return nil
@@ -30,16 +32,26 @@ func (r *run) roles(e *event, way kind) (roles []string) {
 // messages returns what a run of the handler sends on one way. The payload is the subject.
 func (in *instance) messages(ctx context.Context, e *event, row effect, way kind) (messages []*message.Message) {
 	for _, role := range in.roles(e, way) {
-		msg := e.message(row.subject)
-		msg.UUID = row.run + role
-		maps.Copy(msg.Metadata, message.Metadata{"subject": row.subject, "run": row.run, "role": role})
-		if in.has(severalMessages) {
-			msg.Metadata[idempotency.EventIDMetadata] = idempotency.OutgoingID(ctx, role)
-		}
-		msg.SetContext(ctx)
-		messages = append(messages, msg)
+		messages = append(messages, in.message(ctx, e, row, role))
+	}
+
+	if role := in.delayedRole(e, way); role != "" {
+		msg := in.message(ctx, e, row, role)
+		in.setDelay(msg, e.delay)
+		messages = slices.Insert(messages, in.below(delays, len(messages)+1), msg)
 	}
 	return messages
+}
+
+func (in *instance) message(ctx context.Context, e *event, row effect, role string) *message.Message {
+	msg := e.message(row.subject)
+	msg.UUID = row.run + role
+	maps.Copy(msg.Metadata, message.Metadata{"subject": row.subject, "run": row.run, "role": role})
+	if in.has(severalMessages) {
+		msg.Metadata[idempotency.EventIDMetadata] = idempotency.OutgoingID(ctx, role)
+	}
+	msg.SetContext(ctx)
+	return msg
 }
 
 // publish sends the messages of a run through the outbox.
@@ -56,8 +68,14 @@ func (in *instance) publish(ctx context.Context, e *event, row effect) error {
 			end()
 		}
 	}
-	for _, msg := range in.messages(ctx, e, row, forwarded) {
-		if err := in.outbox.Publish(string(forwarded), msg); !in.goesOnAfter(err) {
+
+	perCall := 1
+	if in.has(delays) {
+		// Some calls mix delayed and immediate messages.
+		perCall += in.below(delays, 3)
+	}
+	for msgs := range slices.Chunk(in.messages(ctx, e, row, forwarded), perCall) {
+		if err := in.outbox.Publish(string(forwarded), msgs...); !in.goesOnAfter(err) {
 			return err
 		}
 	}
@@ -128,6 +146,11 @@ func (p publisher) arrive(way kind, sent *message.Message) {
 		msg.Payload[len(msg.Payload)-1]--
 	}
 	e := entry{actor: p.name, kind: way, subject: msg.Metadata["subject"], detail: msg.Metadata["run"], role: msg.Metadata["role"]}
+	if isDelayed(msg) {
+		e.kind = delayed
+		p.use(delays)
+		p.noteIfEarly(msg)
+	}
 	p.add(e)
 	if string(msg.Payload) != e.subject || len(msg.Metadata["cipher"]) > 1 {
 		e.kind = garbled
@@ -145,7 +168,9 @@ type inMemoryPublisher struct {
 }
 
 func (p inMemoryPublisher) Publish(topic string, msgs ...*message.Message) error {
-	if kind(topic) != returned {
+	// The outbox forwards a delayed message on its own, and its messages go to a durable broker.
+	isForwarded := len(msgs) == 1 && isDelayed(msgs[0])
+	if kind(topic) != returned || isForwarded {
 		return p.publisher.Publish(topic, msgs...)
 	}
 

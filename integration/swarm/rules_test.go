@@ -51,13 +51,16 @@ var eventRules = map[string]func(c *course) bool{
 	},
 
 	"Only the committed run publishes and runs AfterCommit": func(c *course) bool {
-		outputs := slices.Concat(c.find(returned, c.subject), c.find(forwarded, c.subject), c.find(ranAfterCommit, c.subject))
+		outputs := slices.Concat(c.arrivals(), c.find(ranAfterCommit, c.subject))
 		return !slices.ContainsFunc(outputs, func(e entry) bool { return !c.isOfCommittedRun(e) })
 	},
-	// After a crash, returned messages can stay stored for 16 minutes. Only a simulated run waits for that.
 	"No returned message is lost": func(c *course) bool {
-		mayWait := c.hasStoredMessages && (c.hasRealClock() || !c.isRepaired.Load())
-		return !c.isNewlyDone() || c.hasPublished(returned) || mayWait || c.wasDroppedAfterCommit()
+		return !c.isNewlyDone() || c.hasPublished(returned) || c.mayLackReturnedMessages()
+	},
+	"A delayed message is never early": func(c *course) bool { return !c.saw(early, c.subject) },
+	"A delayed message is never lost": func(c *course) bool {
+		hasReturned := c.hasPublishedDelayed(returned) || c.mayLackReturnedMessages()
+		return !c.isNewlyDone() || hasReturned && c.hasPublishedDelayed(forwarded)
 	},
 	"No message of the outbox is lost": func(c *course) bool { return !c.isNewlyDone() || c.hasPublished(forwarded) },
 	"A shutdown forwards its messages or logs that they stay": func(c *course) bool {
@@ -71,7 +74,7 @@ var eventRules = map[string]func(c *course) bool{
 	"A message leaves as the handler made it": func(c *course) bool { return !c.saw(garbled, c.subject) },
 	"Each message takes effect once in the next handler": func(c *course) bool {
 		var roles []string
-		for _, e := range slices.Concat(c.find(returned, c.subject), c.find(forwarded, c.subject)) {
+		for _, e := range c.arrivals() {
 			roles = append(roles, e.role)
 		}
 		slices.Sort(roles)
@@ -134,7 +137,12 @@ var serviceRules = map[string]func(s *snapshot) (problem string, subjects []stri
 		if !s.has(usesOutbox) {
 			return "", nil
 		}
-		left := s.person.query("select count(*) from idempotency_outbox")[0][0]
+		query := "select count(*) from idempotency_outbox"
+		if s.has(delays) {
+			// Two statements could both miss a message that moves between the tables.
+			query = "select count(*) + (" + query + ") from idempotency_outbox_delayed"
+		}
+		left := s.person.query(query)[0][0]
 		return unless(left == "0", left, " messages are left"), nil
 	},
 	"A handler sees the earlier events of its ordering key": func(s *snapshot) (string, []string) {

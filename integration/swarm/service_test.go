@@ -207,6 +207,9 @@ func (in *instance) openPublishers(ctx context.Context, router *message.Router) 
 	if in.setup[usesOutbox] == "keyed" {
 		options = append(options, outbox.WithKey(func(_ string, msg *message.Message) string { return keyOf(msg) }))
 	}
+	if in.has(delays) {
+		options = append(options, outbox.WithDelays())
+	}
 	switch {
 	case in.has(onePublisher):
 		one := must(outbox.OpenPublisher(ctx, in.db, toBroker, options...))

@@ -41,6 +41,8 @@ type event struct {
 	rollsBack moment
 	// lines is the number of messages that a handler sends for the event, on each way.
 	lines int
+	// delay applies to one more message on each way, unless it's 0.
+	delay time.Duration
 	// age is 0 unless the event was processed before the run. It is then sent again.
 	age time.Duration
 
@@ -127,6 +129,7 @@ func (r *run) drawEvents() (events []*event) {
 		if r.has(ownRollbacks) {
 			e.rollsBack = pick(random, []moment{never, atFirst, atFirst, afterWrite})
 		}
+		e.delay = r.drawDelay(i)
 		events = append(events, e)
 	}
 	return append(events, &event{id: "last", key: "last", lines: 1})
