@@ -6,7 +6,7 @@
 
 all=(rabbitmq kafka nats postgres postgres18 mariadb redis) # the slowest first: they start while the others do
 optional=(mysql mysql84 mysql80 postgres13 rabbitmq42 rabbitmq313 kafka1 kafka2 kafka3) # these run only if they are named
-all_programs=(browser prometheus jq pg_format postgres-tools mysql-tools kafka-tools) # tests start these themselves
+all_programs=(browser prometheus jq faketime pg_format postgres-tools mysql-tools kafka-tools) # tests start these themselves
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd -P)
 state=${IDEMPOTENCY_SERVICES_DIR:-$(dirname "$(dirname "$here")")/.services}

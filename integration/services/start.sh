@@ -5,7 +5,7 @@
 #
 # It installs only what the named servers need, and leaves running servers alone; stop.sh stops them. Without a name it starts all of
 # the above and installs all programs. A PROGRAM is one that tests start themselves: browser, prometheus, jq, pg_format, postgres-tools,
-# mysql-tools or kafka-tools.
+# mysql-tools, kafka-tools or faketime.
 #
 # Other versions start only if they are named, and take over the variable of their kind: mysql (the newest), mysql84, mysql80,
 # postgres13, rabbitmq42 and rabbitmq313. Without Docker, all but the first come from conda-forge and need micromamba.
@@ -68,7 +68,7 @@ install_packages() {
 		mysql | rabbitmq) need patchelf patchelf ;;
 		kafka*) need default-jre-headless java; need maven mvn ;;
 		redis) need redis-server redis-server ;;
-		prometheus | jq) need "$name" "$name" ;;
+		prometheus | jq | faketime) need "$name" "$name" ;;
 		pg_format) need pgformatter pg_format ;;
 		browser) command -v google-chrome >/dev/null || need chromium chromium ;;
 		esac
