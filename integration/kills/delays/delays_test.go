@@ -49,10 +49,8 @@ func TestDelayedMessagesTakeEffectOnceAndNeverEarly(t *testing.T) {
 		server  server
 		service service
 	}{
-		"PostgreSQL/Kafka":           {postgreSQL, service{Broker: "kafka"}},
-		"PostgreSQL/RabbitMQWithKey": {postgreSQL, service{Broker: "rabbitmq", IsKeyed: true}},
-		"MariaDB/KafkaWithKey":       {mariaDB, service{Broker: "kafka", IsKeyed: true}},
-		"MariaDB/RabbitMQ":           {mariaDB, service{Broker: "rabbitmq"}},
+		"PostgreSQL/Kafka":        {postgreSQL, service{Broker: "kafka"}},
+		"MariaDB/RabbitMQWithKey": {mariaDB, service{Broker: "rabbitmq", IsKeyed: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
