@@ -3,23 +3,13 @@
 package docs
 
 import (
-	"context"
 	"errors"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
-	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/jackc/pgx/v5"
-	"github.com/riverqueue/river"
-	"github.com/riverqueue/river/riverdriver/riverpgxv5"
-	"github.com/riverqueue/river/rivermigrate"
 	"github.com/stretchr/testify/require"
-
-	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
-	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 func TestTableOfYourOwnSkipsDuplicatesAndHasItsFaults(t *testing.T) {
@@ -69,44 +59,3 @@ func (p *flakyPublisher) Publish(topic string, msgs ...*message.Message) error {
 }
 
 func (*flakyPublisher) Close() error { return nil }
-
-func TestRiverPublishesLaterWithOneEventID(t *testing.T) {
-	t.Parallel()
-	pool, broker := newPool(t, labelTable), gochannel.NewGoChannel(gochannel.Config{}, nil)
-	reminders, err := broker.Subscribe(t.Context(), "reminders")
-	require.NoError(t, err)
-	migrator, err := rivermigrate.New(riverpgxv5.New(pool), nil)
-	require.NoError(t, err)
-	_, err = migrator.Migrate(t.Context(), rivermigrate.DirectionUp, nil)
-	require.NoError(t, err)
-	jobs, err := river.NewClient(riverpgxv5.New(pool), &river.Config{
-		Workers:           newWorkers(broker),
-		Queues:            map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: 1}},
-		FetchPollInterval: 100 * time.Millisecond,
-	})
-	require.NoError(t, err)
-	completed, _ := jobs.Subscribe(river.EventKindJobCompleted)
-	require.NoError(t, jobs.Start(t.Context()))
-	t.Cleanup(func() { await.Receive(t, jobs.Stopped()) })
-	process := newProcess(t, pool, func(ctx context.Context, _ postgres.Pool, order Order) error {
-		return errors.Join(remindTomorrow(ctx, jobs, order.ID), failFirst(order.Version))
-	})
-
-	require.ErrorContains(t, process("1", `{"id": "O-103", "version": 1}`), "paper")
-	require.NoError(t, process("2", `{"id": "O-104"}`))
-	require.NoError(t, process("2", `{"id": "O-104"}`))
-
-	require.Equal(t, "scheduled", query(t, pool, "select string_agg(state::text, ' ') from river_job"), "only one job waits")
-	var jobID int64
-	require.NoError(t, pool.QueryRow(t.Context(), "select id from river_job").Scan(&jobID))
-	for range 2 {
-		_, err := jobs.JobRetry(t.Context(), jobID) // This runs the job at once, even if it has completed.
-		require.NoError(t, err)
-		msg := await.Receive(t, reminders)
-		msg.Ack()
-		await.Receive(t, completed)
-
-		require.Equal(t, "O-104", string(msg.Payload))
-		require.Equal(t, idempotency.ShortKey(t.Name()+"\x002\x00reminder"), msg.Metadata.Get(idempotency.EventIDMetadata))
-	}
-}
