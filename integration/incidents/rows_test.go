@@ -44,6 +44,7 @@ func TestRecoverySQL(t *testing.T) {
 		"ReturnedMessageIsCounted":    returnedMessageIsCounted,
 		"SeveralDownstreamHandlers":   severalDownstreamHandlers,
 		"DownstreamHasItsOwnDatabase": downstreamHasItsOwnDatabase,
+		"DelayedMessagesAreRemoved":   delayedMessagesAreRemoved,
 		"OtherHandlerOnlyUpdates":     otherHandlerOnlyUpdates,
 		"OutputIsAsShown":             outputIsAsShown,
 		"SharedTableStopsTheUndo":     sharedTableStopsTheUndo,
