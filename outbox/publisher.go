@@ -142,8 +142,8 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 // A stored message needs a nonempty topic and UTF-8 metadata. Its context isn't stored, so put
 // anything the broker's marshaler needs in the metadata.
 //
-// With [WithDelays], a message that has a Watermill delay is stored until it's due, whether or not
-// it has a transaction. Without that option, Kafka and RabbitMQ deliver it immediately.
+// With [WithDelays], a message that has a Watermill delay is stored until it's due, even if it
+// would otherwise be sent immediately. Without that option, Kafka and RabbitMQ ignore the delay.
 //
 // Always return Publish's error from your handler. See the [outbox reference] for errors, size
 // limits and sharding.

@@ -71,6 +71,7 @@ func TestIgnoredDelayIsLoggedOnce(t *testing.T) {
 				test.reminders.send(t, s, connect(t, s.topic))
 
 				require.Len(t, s.log.With("outbox.WithDelays"), test.warnings)
+				require.Len(t, s.log.With("outbox.WithDelays", "ERROR"), test.warnings)
 			})
 		}
 	}
