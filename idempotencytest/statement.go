@@ -16,7 +16,7 @@ const (
 	// session, wait for standbys, lock an outbox or find the messages that have just moved to one.
 	libraryCallsPattern = `'idempotency\.encoding'|` +
 		`pg_logical_emit_message\(true, 'idempotency'|` +
-		`pg_(try_)?advisory_xact_lock\(hashtextextended\(|` +
+		`pg_try_advisory_xact_lock\(hashtextextended\(|` +
 		`^select last_insert_rowid\(\) - \? \+ 1,`
 )
 

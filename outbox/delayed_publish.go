@@ -73,7 +73,7 @@ func (o *Outbox) splitByDelay(
 
 		encoded, err := encodeMessage(topic, msg, dueAt)
 		if err != nil {
-			return nil, nil, err
+			return nil, nil, invalidMessageError{err: err}
 		}
 		delayed = append(delayed, encoded)
 	}

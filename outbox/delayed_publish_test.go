@@ -154,7 +154,8 @@ func TestBadDelayFailsTheAttempt(t *testing.T) {
 	t.Parallel()
 	withMetadata := func(key, value string) func(*message.Message) *message.Message {
 		return func(event *message.Message) *message.Message {
-			msg := label(event.Context(), "")
+			// A valid delay in the context mustn't hide the mistake.
+			msg := reminder(event.Context(), time.Hour)
 			msg.Metadata.Set(key, value)
 			return msg
 		}
@@ -215,15 +216,20 @@ func TestDelayNeverStopsADeadLetter(t *testing.T) {
 	publisher := s.openPublisher(t, broker, outbox.WithDelays())
 	fail := func(*message.Message) ([]*message.Message, error) { return nil, errors.New("out of stock") }
 
-	for _, until := range []string{"tomorrow", "3000-01-01T00:00:00Z"} {
+	for reason, until := range map[string]string{
+		"unreadable time": "tomorrow",
+		"not UTF-8: \xff": "3000-01-01T00:00:00Z",
+		"valid":           "3000-01-01T00:00:00Z",
+	} {
 		require.NoError(t, s.route(t, publisher, fail, func(msg *message.Message) error {
 			msg.Metadata.Set("handler_poisoned", "remind")
+			msg.Metadata.Set("reason_poisoned", reason)
 			msg.Metadata.Set(delay.DelayedUntilKey, until)
 			return publisher.Publish("orders", msg)
 		}))
 	}
 
-	require.Len(t, broker.messages, 1)
+	require.Len(t, broker.messages, 2)
 
 	// DelayOnError needs the metadata for its backoff.
 	require.Equal(t, 1, s.count(t, "idempotency_outbox_delayed where envelope like '%_watermill_delayed%'"))

@@ -90,7 +90,8 @@ func (d postgreSQLDelayed) peek(ctx context.Context, conn *sql.Conn) (bool, erro
 }
 
 func (d postgreSQLDelayed) lock(ctx context.Context, q querier) error {
-	_, err := q.ExecContext(ctx, pgLockQuery, d.tableName())
+	// The alias lets package idempotencytest tell this statement from a handler's own lock.
+	_, err := q.ExecContext(ctx, pgLockQuery+" as idempotency_outbox_delayed", d.tableName())
 	return err
 }
 

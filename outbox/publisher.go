@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -246,6 +247,21 @@ func (p *Publisher) publishDirectly(topic string, messages []*message.Message) e
 		return nil
 	}
 
+	err := p.sendOrDelay(topic, messages)
+
+	// A dead letter that can never be stored has to go out without its delay, or its event would be
+	// redelivered forever. A PoisonQueue publishes one message at a time.
+	isUnstorable := err != nil && errors.As(err, new(invalidMessageError))
+	if isUnstorable && len(messages) == 1 && isDeadLetterAfterHandler(messages[0].Context(), messages[0]) {
+		const text = "idempotency: outbox can't store a delayed dead letter, so it's being sent immediately"
+		logs.To(p.outbox.logger).Error(text, "table", p.outbox.table, "err", err)
+		return p.broker.Publish(topic, messages...)
+	}
+	return err
+}
+
+// sendOrDelay sends the messages that are due to the broker, and stores the others.
+func (p *Publisher) sendOrDelay(topic string, messages []*message.Message) error {
 	immediate, delayed, err := p.outbox.splitByDelay(topic, messages)
 	if err != nil {
 		return wrapStoreError(topic, err)

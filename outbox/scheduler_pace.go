@@ -123,8 +123,9 @@ type batchProgress struct {
 	// remaining is the number of the batch's own messages.
 	remaining int
 
-	// ahead lists the first messages in front of the batch. It's only read after a stall, so that
-	// a batch that's waiting its turn while the broker recovers doesn't count as another stall.
+	// ahead lists the first messages in front of the batch, so that waiting behind a backlog
+	// doesn't count as a stall. With ordering keys, it's only read once a batch has stalled, because
+	// progress on other keys says little about this batch.
 	ahead []entry
 }
 
@@ -135,12 +136,12 @@ func (p *burstPacer) readProgress(ctx context.Context, moved moveResult) (batchP
 	beforeBatch := moved.offsets.first.Int64 - 1
 	return queryInTx(ctx, p.outbox, func(ctx context.Context, q querier) (batchProgress, error) {
 		own, err := p.outbox.dialect.list(ctx, q, beforeBatch, moved.offsets.last.Int64, moved.count)
-		if err != nil {
+		if err != nil || len(own) == 0 {
 			return batchProgress{}, err
 		}
 
 		progress := batchProgress{remaining: len(own)}
-		if p.hasStalled {
+		if p.hasStalled || p.outbox.orderingKey == nil {
 			progress.ahead, err = p.outbox.dialect.list(ctx, q, 0, beforeBatch, pageSize)
 		}
 		return progress, err

@@ -145,6 +145,26 @@ func TestBurstIsPacedAgainAfterABrokerOutage(t *testing.T) {
 	})
 }
 
+// Mistaking the wait for a stall would start the burst over, so its batches would never grow.
+func TestBurstWaitsItsTurnBehindABacklog(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		broker := newBroker()
+		broker.refuse = func(*message.Message) error {
+			<-time.After(100 * time.Millisecond)
+			return nil
+		}
+		s.publish(t, numberedPayloads(200)...)
+		s.storeBurst(t, 100)
+
+		s.traced(t, &tracer{}, outbox.WithDelays()).forward(t, broker)
+
+		pass(18 * time.Second)
+		require.Equal(t, 90, s.delayed(t))
+	})
+}
+
 func TestBurstSpeedsUpOnASlowDatabase(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {

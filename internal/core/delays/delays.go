@@ -23,12 +23,15 @@ type Delay struct {
 
 // Of returns the delay in a message's metadata or context.
 //
-// As in Watermill, the metadata takes precedence. It has to name a future time, though, because a
+// As in Watermill, the metadata takes precedence. The exception is a time in the past, because a
 // handler that copies an incoming message inherits the delay that the message arrived with.
 func Of(msg *message.Message) Delay {
 	inMetadata := fromMetadata(msg.Metadata)
-	inContext := fromMetadata(compat.DelayMetadata(msg.Context()))
+	if _, err := inMetadata.DueAt(); err != nil {
+		return inMetadata
+	}
 
+	inContext := fromMetadata(compat.DelayMetadata(msg.Context()))
 	if inContext.IsSet() && !inMetadata.endsInFuture() {
 		return inContext
 	}

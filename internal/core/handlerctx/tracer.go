@@ -36,7 +36,7 @@ const (
 	NoMessageContext
 
 	// RefusedWithoutContext means that an Outbox refused a message without the handler's context,
-	// because it has no broker's publisher to pass the message to.
+	// because the message is delayed or there's no broker's publisher to pass it to.
 	RefusedWithoutContext
 
 	// TooLate means that a statement or message was refused because the handler had already

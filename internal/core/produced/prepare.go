@@ -62,17 +62,17 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 
 	stored := copiesToStore(produced, topic)
 	if from.honorsDelays() {
-		if err := prepareDelays(topic, stored); err != nil {
+		if err := prepareDelays(topic, produced, stored); err != nil {
 			return nil, err
 		}
 	}
 	return stored, nil
 }
 
-// prepareDelays records the delay that the outbox will apply to each message, and fails if the
-// outbox would refuse one. After the commit, it would be too late to correct the message.
-func prepareDelays(topic string, stored []*message.Message) error {
-	for i, msg := range stored {
+// prepareDelays records in each stored copy the delay that the outbox will apply to the original,
+// and fails if the outbox would refuse it. After the commit, it would be too late to correct that.
+func prepareDelays(topic string, produced, stored []*message.Message) error {
+	for i, msg := range produced {
 		delay := delays.Of(msg)
 		if !delay.IsSet() {
 			continue
@@ -86,7 +86,7 @@ func prepareDelays(topic string, stored []*message.Message) error {
 				"is not UTF-8; encode it", i)
 		}
 
-		delay.SetIn(msg.Metadata)
+		delay.SetIn(stored[i].Metadata)
 	}
 	return nil
 }
