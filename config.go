@@ -12,6 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
 // config collects the options passed to [New]. Options only record their arguments, and
@@ -64,7 +65,7 @@ func defaultConfig() config {
 		key:                     event.DefaultKey,
 		retries:                 limits.DefaultRetries,
 		maxHold:                 limits.DefaultMaxHold,
-		logger:                  watermill.NewSlogLogger(nil),
+		logger:                  logs.Default(),
 		allowsUnprotectedWrites: func(string) bool { return false },
 	}
 }

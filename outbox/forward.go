@@ -58,6 +58,9 @@ func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger water
 
 // forwarderLogger returns the logger set by [WithLogger], or the default one.
 func (o *Outbox) forwarderLogger() watermill.LoggerAdapter {
+	if o.logger == nil {
+		return logs.Default()
+	}
 	return watermill.NewSlogLogger(logs.To(o.logger))
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -36,7 +37,7 @@ type config struct {
 // newConfig applies opts to the defaults, without validating the result. defaultLogger may be nil.
 func newConfig(defaultLogger watermill.LoggerAdapter, opts []Option) (config, error) {
 	if defaultLogger == nil {
-		defaultLogger = watermill.NewSlogLogger(nil)
+		defaultLogger = logs.Default()
 	}
 
 	cfg := config{
