@@ -4,7 +4,6 @@ import (
 	"errors"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
 // ErrPending ends a run of the handler that has asked for a new call.
@@ -13,7 +12,6 @@ var ErrPending = errors.New("return this error; the middleware makes the call an
 var (
 	errSkipped        = errors.New("not made, because this attempt has already failed")
 	errUnusedResponse = fault.Refusal(fault.UnusedAnswerText + "; record the call by hand, or undo it")
-	errChangingKey    = fault.Refusal(fault.ChangingKeyText + "; take the operation key from the message")
 )
 
 // Ask returns the call's response if the delivery already has it. Otherwise, it returns an error
@@ -31,6 +29,9 @@ func (c *Calls) Ask(call *Pending, rollbackCause error) ([]byte, error) {
 // lookUpOrSchedule implements [Calls.Ask]. An earlier call that got no response is scheduled like a
 // new one, and the ledger then decides whether it may be repeated.
 func (c *Calls) lookUpOrSchedule(call *Pending, rollbackCause error) ([]byte, error) {
+	c.joinSeries()
+	c.series.recordAsked(call.ID)
+
 	made := c.made[call.ID]
 	isSame := made != nil && isSameRequest(made.request, call.Request)
 	if isSame {
@@ -71,42 +72,46 @@ func (c *Calls) CheckAllUsed() error {
 	return nil
 }
 
+// joinSeries finds the event's series when the delivery first needs it.
+func (c *Calls) joinSeries() {
+	if c.series != nil {
+		return
+	}
+
+	if c.Client == nil {
+		// A batch has no client, since it never makes its calls.
+		c.series = newSeries()
+	} else {
+		c.series = c.unfinished.join(c.key, c.Acked, c.IsParkedRetry)
+	}
+	c.series.beginRun()
+}
+
 // schedule makes call the pending call, unless the handler may already have made it under another
-// operation key. In that case, it only requests a rerun, or returns an error once the handler has
-// run [limits.MaxSuspectRuns] times in total.
-//
-// A handler whose key is random or contains the time would repeat its call on every run. At first,
-// that looks just like a handler that makes several identical calls in no fixed order. To tell the
-// two apart, schedule has the handler run again without making the call: the second kind of handler
-// soon asks for the old key again, whereas the first never does.
+// operation key. In that case, it only requests a rerun. See [series].
 func (c *Calls) schedule(call *Pending) error {
-	firstAskedRun, ok := c.suspectSince[call.ID]
-	if !ok {
-		firstAskedRun = c.run
+	isAdmitted, err := c.series.admit(call.ID, c.lookalikes(call))
+	if err != nil {
+		return err
 	}
 
-	if !c.hasUnusedEquivalent(call, firstAskedRun) {
+	if isAdmitted {
 		c.pending = call
-		return nil
+	} else {
+		c.isRerunRequested = true
 	}
-
-	c.suspectSince[call.ID] = firstAskedRun
-	if c.run >= limits.MaxSuspectRuns {
-		return errChangingKey
-	}
-
-	c.isRerunRequested = true
 	return nil
 }
 
-// hasUnusedEquivalent reports whether a call with the same name and request was made, and hasn't
-// been asked for in sinceRun or any later run.
-func (c *Calls) hasUnusedEquivalent(call *Pending, sinceRun int) bool {
+// lookalikes returns this delivery's calls that have the same name and request as call, and that
+// the current run hasn't asked for.
+func (c *Calls) lookalikes(call *Pending) []ID {
+	var ids []ID
 	for id, made := range c.made {
-		isUnused := made.lastAskedRun < sinceRun
+		isUnused := made.lastAskedRun < c.run
 		if isUnused && id.Name == call.Name && isSameRequest(made.request, call.Request) {
-			return true
+			ids = append(ids, id)
 		}
 	}
-	return false
+	return ids
 }

@@ -10,7 +10,10 @@
 // repeated or looked up, it's uncertain, and an operator has to resolve it.
 package calls
 
-import "github.com/watermill-idempotency/idempotency/internal/core/fault"
+import (
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+)
 
 // Client holds what the calls of all deliveries share.
 type Client struct {
@@ -19,7 +22,8 @@ type Client struct {
 	Ledger    Ledger
 	StoreType string
 
-	breakers breakers
+	breakers   breakers
+	unfinished unfinishedEvents
 }
 
 // Waiter is told what a call is waiting for, so that the wait can be reported.
@@ -42,6 +46,12 @@ type Calls struct {
 	// Closing is closed when the router shuts down. It's nil without Install.
 	Closing <-chan struct{}
 
+	// Acked is closed when the delivery's message is acked.
+	Acked <-chan struct{}
+
+	// key identifies the event.
+	key event.Key
+
 	// pending is the call that has to be made, or whose response has yet to be saved.
 	pending *Pending
 
@@ -62,9 +72,8 @@ type Calls struct {
 	// run is the number of the handler's current run.
 	run int
 
-	// suspectSince maps each call whose operation key may be random to the run that first asked for
-	// it.
-	suspectSince map[ID]int
+	// series is nil until the handler asks for a call.
+	series *series
 
 	// isRerunRequested means that the handler has to run again, either to receive a response or to
 	// show whether an operation key is random.
@@ -83,8 +92,19 @@ type madeCall struct {
 }
 
 // BeginRun must be called before each run of the handler.
-func (c *Calls) BeginRun() {
+func (c *Calls) BeginRun(key event.Key) {
+	c.key = key
 	c.run++
+	if c.series != nil {
+		c.series.beginRun()
+	}
+}
+
+// EndProcessed must be called if the event has succeeded.
+func (c *Calls) EndProcessed() {
+	if c.series != nil {
+		c.unfinished.forget(c.key)
+	}
 }
 
 // HasPending reports whether a call has to be made, or its response saved, before the handler runs

@@ -73,7 +73,6 @@ func (c *Calls) initOnFirstCall() {
 
 	c.made = make(map[ID]*madeCall)
 	c.unmade = make(map[ID]Intent)
-	c.suspectSince = make(map[ID]int)
 	c.holder = watermill.NewUUID()
 }
 
@@ -198,6 +197,7 @@ func (c *Calls) saveResponse(ctx context.Context, call *Pending) error {
 // markMade remembers a call for the handler's later runs.
 func (c *Calls) markMade(call *Pending, response []byte) {
 	c.made[call.ID] = &madeCall{request: call.Request, response: response, lastAskedRun: c.run}
+	c.series.recordMade(call.ID)
 }
 
 // markPossiblyMade remembers a call that got no response but may have been executed.

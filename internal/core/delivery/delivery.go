@@ -144,7 +144,7 @@ func (d *delivery) handleAndCommit(ctx context.Context, tx transaction.Tx) attem
 	isWitnessAlive, stopWitness := d.startWitness(tx)
 	defer stopWitness()
 
-	d.calls.BeginRun()
+	d.calls.BeginRun(d.claim.Key)
 	handlerCtx := d.withTransaction(ctx, tx)
 	end := transaction.Run(d.Ctx, tx, handlerCtx, d, &d.watch)
 

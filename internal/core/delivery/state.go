@@ -86,6 +86,7 @@ func (d *delivery) setUp(outer *handlerctx.Context) context.CancelFunc {
 		CanPark:       d.parker.CanPark(),
 		IsParkedRetry: d.parker.IsRetry(),
 		Closing:       d.arrival.Closing,
+		Acked:         d.arrival.Msg.Acked(),
 	}
 
 	return cancel
@@ -111,6 +112,7 @@ func (d *delivery) tearDown() {
 	d.closeCalls()
 
 	if d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate {
+		d.calls.EndProcessed()
 		d.parker.EndProcessed()
 	} else {
 		d.parker.EndUnprocessed()

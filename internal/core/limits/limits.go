@@ -203,10 +203,20 @@ const (
 	// leaves 19 calls to resolve.
 	LongestCallBackoff = 5 * time.Minute
 
-	// MaxSuspectRuns is how many times a handler can run with a new operation key each time before
-	// its keys are considered random. A correct handler that makes 50 identical calls in random
-	// order needs about 200 runs.
+	// MaxUnprovenCalls is how many calls may follow an event's first one without proof that the
+	// handler's operation keys are stable. It bounds the damage that a changing key can do.
+	MaxUnprovenCalls = 3
+
+	// RunsBeforeLastUnprovenCall is how often the handler is rerun before the last of those calls.
+	// Even with thousands of calls in random order, it soon returns to one of this many keys.
+	RunsBeforeLastUnprovenCall = 100
+
+	// MaxSuspectRuns is how often a handler can be rerun for that proof before its event fails.
 	MaxSuspectRuns = 1000
+
+	// SuspectRunsPerCall is how many more reruns each call earns. A correct handler that makes its
+	// calls in random order needs one or two per call, or a few more if the requests are identical.
+	SuspectRunsPerCall = 10
 )
 
 // Startup.
@@ -338,6 +348,12 @@ const (
 	// PauseInterval is how often each instance checks whether a handler is paused. It's short
 	// enough that an operator won't wonder whether the command worked.
 	PauseInterval = 2 * time.Second
+
+	// StallTimeout is how long a statement about a pause can take before it's canceled and sent
+	// again, and StallGrace is how long the driver then has to return. Together they're shorter
+	// than [PauseInterval], so that a dead connection doesn't use up [PauseIdleTime].
+	StallTimeout = 1500 * time.Millisecond
+	StallGrace   = 250 * time.Millisecond
 
 	// PauseIdleTime is how long a paused handler must be inactive before it's considered stopped.
 	// Every instance polls twice in that time.

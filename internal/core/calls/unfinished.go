@@ -1,0 +1,63 @@
+package calls
+
+import (
+	"sync"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// unfinishedEvents keeps an event's [series] until the event succeeds, or a handler with a changing
+// key would make a few more calls on every redelivery. The zero value is ready to use.
+type unfinishedEvents struct {
+	mu     sync.Mutex // guards events
+	events map[event.Key]unfinishedEvent
+}
+
+type unfinishedEvent struct {
+	series *series
+
+	// acked belongs to the latest delivery's message. It's closed if the event has been parked or
+	// dead-lettered.
+	acked <-chan struct{}
+}
+
+// join returns the series for a new delivery of an event.
+func (u *unfinishedEvents) join(key event.Key, acked <-chan struct{}, isParkedRetry bool) *series {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+
+	// Starting over when the map is full keeps its memory bounded.
+	if u.events == nil || len(u.events) >= limits.MaxRedelivered {
+		u.events = make(map[event.Key]unfinishedEvent)
+	}
+
+	s := u.events[key].nextSeries(isParkedRetry)
+	u.events[key] = unfinishedEvent{series: s, acked: acked}
+	return s
+}
+
+func (u *unfinishedEvents) forget(key event.Key) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+
+	delete(u.events, key)
+}
+
+func (e unfinishedEvent) nextSeries(isParkedRetry bool) *series {
+	// Parking limits its own retries, and leaves an event with a changing key to an operator.
+	if e.series == nil || isParkedRetry {
+		return newSeries()
+	}
+	if !wait.IsClosed(e.acked) {
+		return e.series
+	}
+
+	// A dead letter may get a new key on purpose, for example to charge a declined card again. But
+	// if it failed because of its key, a requeuer must not keep the calls going.
+	if hadFailed := e.series.reopen(); hadFailed {
+		return e.series
+	}
+	return newSeries()
+}
