@@ -15,12 +15,13 @@ import (
 func (s *Switch) poll(ctx context.Context) {
 	var beat heartbeat
 	wasBlocked := false
+	store := s.store
 
 	// A handler that was paused a moment ago must not start on the strength of an earlier query.
 	poll := background.NewFreshPoll(limits.PauseInterval)
 
 	for ctx.Err() == nil {
-		err := s.refreshState(ctx, poll)
+		err := s.refreshState(ctx, store, poll)
 		if err == nil {
 			beat = s.renewHeartbeat(ctx, beat)
 		}
@@ -34,14 +35,31 @@ func (s *Switch) poll(ctx context.Context) {
 		}
 		wasBlocked = isBlocked
 
+		// A shared query gets past a dead connection by itself, once for all handlers.
+		store = s.store
+		if !poll.WasShared() {
+			store = retryingStore{Store: s.store}
+		}
+
 		wait.Sleep(ctx, poll.Delay())
 		poll = background.NewPoll(limits.PauseInterval)
 	}
 }
 
+// retryingStore is a [Store] whose polls get past a dead connection.
+type retryingStore struct {
+	Store
+}
+
+func (r retryingStore) Has(ctx context.Context, key event.Key) (bool, error) {
+	return background.TryTwice(ctx, func(ctx context.Context) (bool, error) {
+		return r.Store.Has(ctx, key)
+	})
+}
+
 // refreshState sets the switch to the stored state. If the query fails, the switch stays as it is.
-func (s *Switch) refreshState(ctx context.Context, poll *background.Poll) error {
-	isPaused, err := queryPaused(background.WithPoll(ctx, poll), s.store, s.subscriberID)
+func (s *Switch) refreshState(ctx context.Context, store Store, poll *background.Poll) error {
+	isPaused, err := queryPaused(background.WithPoll(ctx, poll), store, s.subscriberID)
 	if err != nil {
 		return err
 	}
@@ -71,33 +89,52 @@ type heartbeat struct {
 }
 
 // renewHeartbeat writes a new heartbeat if the handler is paused but still running events, and
-// deletes the previous one. It returns the new heartbeat even
-// after an error, so that the next poll deletes it.
+// deletes the previous one. It returns the new heartbeat even after an error, so that the next poll
+// deletes it.
 //
 // An operator must not undo a handler's work until it has really stopped, and needs the heartbeats
 // because its open transactions aren't visible. A crash, a shutdown or a failed statement can leave
 // a heartbeat behind, which is harmless since only recent ones count.
 func (s *Switch) renewHeartbeat(ctx context.Context, previous heartbeat) heartbeat {
 	var next heartbeat
+	if s.IsPaused() && s.running.Load() > 0 {
+		err := callStore(ctx, func(ctx context.Context) (err error) {
+			next, err = background.TryTwice(ctx, s.saveHeartbeat)
+			return err
+		})
+		if err != nil {
+			s.logHeartbeatFailure(ctx, err)
+			return next
+		}
+	}
+
+	// A deletion that hangs must not hold up the next heartbeat.
+	if previous.mayExist {
+		go s.deleteHeartbeat(ctx, previous)
+	}
+	return next
+}
+
+// saveHeartbeat uses a new key each time, since a dead connection may keep an earlier one locked.
+func (s *Switch) saveHeartbeat(ctx context.Context) (heartbeat, error) {
+	beat := heartbeat{key: newHeartbeatKey(s.subscriberID), mayExist: true}
+	return beat, s.store.Save(ctx, beat.key)
+}
+
+func (s *Switch) deleteHeartbeat(ctx context.Context, beat heartbeat) {
 	err := callStore(ctx, func(ctx context.Context) error {
-		if s.IsPaused() && s.running.Load() > 0 {
-			next = heartbeat{key: newHeartbeatKey(s.subscriberID), mayExist: true}
-			if err := s.store.Save(ctx, next.key); err != nil {
-				return err
-			}
-		}
-
-		if !previous.mayExist {
-			return nil
-		}
-		return s.store.Delete(ctx, previous.key)
+		return s.store.Delete(ctx, beat.key)
 	})
+	if err != nil {
+		s.logHeartbeatFailure(ctx, err)
+	}
+}
 
-	// A failure is normal on SQLite, where the running event holds the only write lock. The CLI
-	// waits for that lock instead of relying on heartbeats.
-	if err != nil && ctx.Err() == nil {
+// logHeartbeatFailure doesn't log an error, because a failure is normal on SQLite, where the running
+// event holds the only write lock. The CLI waits for that lock instead of relying on heartbeats.
+func (s *Switch) logHeartbeatFailure(ctx context.Context, err error) {
+	if ctx.Err() == nil {
 		s.logger.Info("idempotency: cannot note in the database whether events of a paused handler still run",
 			watermill.LogFields{"err": err.Error()})
 	}
-	return next
 }

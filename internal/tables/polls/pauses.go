@@ -3,6 +3,8 @@ package polls
 import (
 	"context"
 	"database/sql"
+	"maps"
+	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/background"
@@ -11,8 +13,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// pauses holds the claim of each paused handler.
-type pauses map[idempotency.Key]idempotency.Record
+// pauses has an entry for each key that a query has covered, which is nil unless it's paused.
+type pauses map[idempotency.Key]*idempotency.Record
 
 // Lookup implements [idempotency.Operator].
 func (r *Reader) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.Record, error) {
@@ -20,22 +22,45 @@ func (r *Reader) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.
 		return r.source.Lookup(ctx, key)
 	}
 
+	r.watch(key)
 	all, err := r.pauses.Get(ctx, struct{}{}, func() (pauses, error) {
-		return r.readPauses(ctx)
+		return background.TryTwice(ctx, r.readPauses)
 	})
 	if err != nil {
 		return nil, tables.WrapError("look for paused handlers", err)
 	}
 
-	record, isPaused := all[key]
-	if !isPaused {
+	// This round's query may have run before anyone asked for the key.
+	record, isCovered := all[key]
+	if !isCovered {
+		return r.source.Lookup(ctx, key)
+	}
+	if record == nil {
 		return nil, nil
 	}
-	return &record, nil
+
+	unshared := *record
+	return &unshared, nil
+}
+
+// watch adds key to all later queries.
+func (r *Reader) watch(key idempotency.Key) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	r.watched[key] = nil
 }
 
 func (r *Reader) readPauses(ctx context.Context) (pauses, error) {
-	all := make(pauses)
+	r.mu.Lock()
+	all := maps.Clone(r.watched)
+	r.mu.Unlock()
+
+	args, err := pausesArgs(r.tables.Dialect, slices.Collect(maps.Keys(all)))
+	if err != nil {
+		return nil, err
+	}
+
 	scan := func(row *sql.Rows) error {
 		var record idempotency.Record
 		err := row.Scan(
@@ -49,10 +74,10 @@ func (r *Reader) readPauses(ctx context.Context) (pauses, error) {
 			return err
 		}
 
-		all[record.Key] = record
+		all[record.Key] = &record
 		return nil
 	}
 
-	err := r.tables.Read(ctx, r.Statements.pauses, pausesArgs(r.tables.Dialect), tables.EachRow(scan))
+	err = r.tables.Read(ctx, r.Statements.pauses, args, tables.EachRow(scan))
 	return all, err
 }

@@ -4,6 +4,7 @@ package polls
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -29,6 +30,10 @@ type Reader struct {
 
 	pauses      *background.Shared[struct{}, pauses]
 	unpublished *background.Shared[search, []idempotency.UnpublishedEvent]
+
+	// mu guards watched, which has a nil entry for each pause that a poll has asked about.
+	mu      sync.Mutex
+	watched pauses
 }
 
 // New returns a reader in front of source, which must read from t.
@@ -45,5 +50,6 @@ func New(t *tables.Tables, source Source) (*Reader, error) {
 		tables:      t,
 		pauses:      background.NewShared[struct{}, pauses](),
 		unpublished: background.NewShared[search, []idempotency.UnpublishedEvent](),
+		watched:     make(pauses),
 	}, nil
 }

@@ -1,21 +1,33 @@
 package polls
 
 import (
+	"encoding/json"
+
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // Statements holds the SQL for one dialect.
 type Statements struct {
-	// pauses lists the claims whose subscriber ID starts with [pause.Prefix], which are neighbors
-	// in the primary key. It takes the result of [pausesArgs].
+	// pauses lists the claims that pause handlers. It takes the result of [pausesArgs].
 	pauses string
 }
 
-// pausesArgs returns the arguments for [Statements.pauses]. MySQL derives the shard key from the
-// event ID. The other databases take none, since they only use an index for a constant pattern.
-func pausesArgs(d tables.Dialect) []any {
-	return tables.Choose(d, nil, []any{pause.Prefix + "%", pause.EventID}, nil)
+// pausesArgs returns the arguments with which [Statements.pauses] finds at least the given keys.
+// MySQL and SQLite read all pauses, which are neighbors in the primary key. MySQL derives the shard
+// key from the event ID, and SQLite only uses an index for a constant pattern.
+func pausesArgs(d tables.Dialect, keys []idempotency.Key) ([]any, error) {
+	subscriberIDs := make([]string, len(keys))
+	for i, key := range keys {
+		subscriberIDs[i] = key.SubscriberID
+	}
+
+	encoded, err := json.Marshal(subscriberIDs)
+	if err != nil {
+		return nil, err
+	}
+	return tables.Choose(d, []any{string(encoded), pause.EventID}, []any{pause.Prefix + "%", pause.EventID}, nil), nil
 }
 
 func placeholders(d tables.Dialect) tables.Placeholders {
@@ -25,10 +37,14 @@ func placeholders(d tables.Dialect) tables.Placeholders {
 	return tables.Placeholders{"rollback": "rollback and no chain no release"}
 }
 
+// postgreSQLStatements looks up each key, because LIKE can't use the index under row-level security
+// or with most collations. The LIMIT keeps the planner from merging the lookups into one scan.
 func postgreSQLStatements(fill tables.Filler) Statements {
 	return Statements{
 		pauses: fill(`select subscriber_id, event_id, topic, encode(fingerprint, 'base64'), to_json(claimed_at)
-			from {schema}idempotency_claim where subscriber_id like '` + pause.Prefix + `%'`),
+			from json_array_elements_text($1::text::json) watched (id), lateral (
+				select subscriber_id, event_id, topic, fingerprint, claimed_at from {schema}idempotency_claim
+				where subscriber_id = watched.id and event_id = $2 limit 1) claim`),
 	}
 }
 
