@@ -77,6 +77,9 @@ type Result struct {
 	// itself and then failed, or the event has to be sent back with [WaitOrPostpone].
 	Err error
 
+	// Doubt accompanies Err if the handler may have committed the transaction itself.
+	Doubt *transaction.Doubt
+
 	// UnknownCommit is set if the batch's COMMIT got no response.
 	UnknownCommit *transaction.UnknownCommit
 

@@ -172,6 +172,9 @@ func (w *work) recordResults(end transaction.End, took event.Durations) {
 		case end.IsHalfDone:
 			m.verdict = verdictFinished
 			m.result = Result{Err: end.Err, Size: len(w.members), Took: took}
+		case end.Doubt != nil:
+			m.verdict = verdictFinished
+			m.result = Result{Err: end.Err, Doubt: end.Doubt, Size: len(w.members), Took: took}
 		case end.UnknownCommit != nil:
 			m.result.UnknownCommit = end.UnknownCommit.For(handlerCtx)
 		}

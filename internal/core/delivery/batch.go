@@ -44,6 +44,8 @@ func (d *delivery) runInBatch(handler *batch.Handler) attemptResult {
 		return d.finishProcessed(batchResult.Committed, nil)
 	case batchResult.Duplicate != nil:
 		return d.skipDuplicate(batchResult.Duplicate)
+	case batchResult.Doubt != nil:
+		return d.holdInDoubt(batchResult.Doubt, attemptResult{})
 	case batchResult.Err != nil:
 		return failed(fault.Handler, batchResult.Err)
 	default:

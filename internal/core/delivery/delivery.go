@@ -32,6 +32,10 @@ func (d *delivery) attempt() attemptResult {
 		return failed(fault.Handler, err)
 	}
 
+	if earlier := d.settleDoubt(); earlier.err != nil {
+		return earlier
+	}
+
 	release, err := d.waitUntilRunnable()
 	if err != nil {
 		return failed(fault.Database, err)
@@ -151,11 +155,14 @@ func (d *delivery) handleAndCommit(ctx context.Context, tx transaction.Tx) attem
 	end.LogIfCutShort(handlerCtx)
 	d.runner.Tracer.Ended(d.Info(), end.Writes, end.Err == nil)
 	d.unknownCommit = end.UnknownCommit
-	if end.IsHalfDone {
-		// The claim is committed, so the handler won't run again to use the result of a call.
+	if end.IsHalfDone || end.Doubt != nil {
+		// If the claim is committed, the handler won't run again to use the result of a call.
 		d.calls.Abandon()
 	}
 
+	if end.Doubt != nil {
+		return d.holdInDoubt(end.Doubt, d.classifyFailure(tx, end.Err, isWitnessAlive))
+	}
 	if end.Err != nil {
 		return d.classifyFailure(tx, end.Err, isWitnessAlive)
 	}

@@ -47,6 +47,12 @@ func (d *delivery) handleFailure(kind fault.Kind, cause error) (shouldRetry bool
 		return true, nil
 	}
 
+	// There's no time left to delete the claim, and a redelivery could be skipped as a duplicate.
+	if d.isKnownHalfDone() {
+		halfDone := d.endDoubt()
+		return d.handleFailure(halfDone.kind, halfDone.err)
+	}
+
 	// If the policy wanted another attempt, the wait was canceled or reached the hold limit.
 	if step.Action == retry.Again {
 		step.Action = retry.FinalAction(step.Fault, cause, d.situation())
@@ -77,7 +83,7 @@ func (d *delivery) situation() retry.Situation {
 		IsNested:         d.caller.IsRunning(),
 		CanPark:          d.parker.CanPark(),
 		IsParkedRetry:    d.parker.IsRetry(),
-		HasUnsavedResult: d.unknownCommit != nil || d.calls.HasUnsavedResult(),
+		HasUnsavedResult: d.unknownCommit != nil || d.held.doubt != nil || d.calls.HasUnsavedResult(),
 		SpentRetries:     d.runner.Redeliveries.SpentRetries(d.claim.Key),
 	}
 }

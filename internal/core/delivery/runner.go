@@ -37,6 +37,7 @@ type Runner struct {
 	Produced     *produced.Tracker
 	Turns        *wait.Turns
 	Redeliveries *inbound.Redeliveries
+	Doubts       *transaction.Doubts
 
 	Logger    watermill.LoggerAdapter
 	Outages   *progress.Outages

@@ -46,6 +46,9 @@ type delivery struct {
 	// unknownCommit is set if an earlier attempt's COMMIT got no response.
 	unknownCommit *transaction.UnknownCommit
 
+	// held is set while an earlier attempt's handler may have left a claim by running COMMIT itself.
+	held heldFailure
+
 	// history is the retry policy's record of the failed attempts.
 	history retry.History
 
@@ -110,6 +113,7 @@ func (d *delivery) hasHandlerContext() bool {
 // tearDown tells the optional features that the middleware is about to return.
 func (d *delivery) tearDown() {
 	d.closeCalls()
+	d.logIfStillInDoubt()
 
 	if d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate {
 		d.calls.EndProcessed()

@@ -75,6 +75,10 @@ var ErrSharedName = errors.New("a handler with another subscriber ID got its par
 // If the event is still parked, it's picked up again with its new payload.
 var ErrCorrected = errors.New("the event was corrected or removed since this retry began")
 
+// ErrUnsettled is returned by a store's Rollback if the handler may have committed the claim, and
+// the database failed before the store could check or delete it. Another Rollback tries again.
+var ErrUnsettled = errors.New("can't make sure that the failed attempt left no claim")
+
 // Guard calls fn, and turns a panic into an error that includes the stack trace.
 func Guard(fn func() error) (err error) {
 	defer func() {

@@ -27,6 +27,9 @@ type End struct {
 	// before the attempt failed.
 	IsHalfDone bool
 
+	// Doubt is set instead of IsHalfDone if the store has yet to look for that claim or delete it.
+	Doubt *Doubt
+
 	// UnknownCommit is set if COMMIT got no response.
 	UnknownCommit *UnknownCommit
 
@@ -58,13 +61,26 @@ func (e *End) recordWrites(tx Tx) {
 	}
 }
 
-// recordRollback marks the event as half done if the rollback came too late. Other rollback errors
+// recordRollback records whether the rollback came too late, or may have. Other rollback errors
 // need no handling here, since [Tx.Fault] takes them into account.
-func (e *End) recordRollback(rollbackErr error) {
-	if errors.Is(rollbackErr, fault.ErrTxEnded) {
-		e.Err = fmt.Errorf("%w: %w", fault.ErrHalfDone, errors.Join(rollbackErr, e.Err))
+func (e *End) recordRollback(tx Tx, rollbackErr error) {
+	if errors.Is(rollbackErr, fault.ErrUnsettled) {
+		e.Doubt = &Doubt{tx: tx, handlerErr: e.Err, rollbackErr: rollbackErr}
+		return
+	}
+
+	if err := halfDoneError(rollbackErr, e.Err); err != nil {
+		e.Err = err
 		e.IsHalfDone = true
 	}
+}
+
+// halfDoneError returns nil unless rollbackErr says that the handler has committed the claim.
+func halfDoneError(rollbackErr, handlerErr error) error {
+	if !errors.Is(rollbackErr, fault.ErrTxEnded) {
+		return nil
+	}
+	return fmt.Errorf("%w: %w", fault.ErrHalfDone, errors.Join(rollbackErr, handlerErr))
 }
 
 // UnknownCommit is a transaction whose COMMIT got no response. The next attempt to claim the event

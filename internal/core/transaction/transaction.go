@@ -40,7 +40,7 @@ func Run(ctx context.Context, tx Tx, handlerCtx *handlerctx.Context, work Work, 
 	defer func() {
 		end.recordWrites(tx)
 		if !isCommitted {
-			end.recordRollback(Rollback(ctx, tx))
+			end.recordRollback(tx, Rollback(ctx, tx))
 			original.restore(handlerCtx.Msg)
 		}
 	}()

@@ -5,9 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-
-	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 var (
@@ -39,11 +36,21 @@ func (e *EventTx) BeforeCommit(ctx context.Context) error {
 
 	// The handler succeeded, so if it committed the claim itself, Withdraw must leave the claim
 	// alone.
-	e.mayHaveEnded.Store(false)
+	mayHaveEnded := e.mayHaveEnded.Swap(false)
+	e.mayBeIncomplete = mayHaveEnded && e.lastFailure != nil
 
 	e.levels.begins.record(e.key.SubscriberID, e.spare.startedWithBegin)
 	e.logLostWorkLocked(ctx)
 	return nil
+}
+
+// RolledBack is like [Session.RolledBack]. If the handler may have committed the claim and swallowed
+// the error that now fails the commit, it didn't really succeed, so [EventTx.Withdraw] has to check.
+func (e *EventTx) RolledBack(err error) error {
+	if e.mayBeIncomplete {
+		e.mayHaveEnded.Store(true)
+	}
+	return e.Session.RolledBack(err)
 }
 
 // hasUncommittedWritesLocked reports whether the handler wrote in a savepoint and then left it
@@ -55,47 +62,4 @@ func (e *EventTx) hasUncommittedWritesLocked() bool {
 		}
 	}
 	return false
-}
-
-// Withdraw deletes the claim if the handler committed it and then failed, since the event would
-// otherwise count as processed. In that case, it returns an error that wraps
-// [idempotency.ErrTxEnded]. Stores call it after a rollback, once the connection is back in the
-// pool.
-func (e *EventTx) Withdraw(ctx context.Context, store idempotency.Operator) error {
-	mayHaveCommitted := e.mayHaveEnded.Swap(false)
-	if !mayHaveCommitted {
-		return nil
-	}
-
-	record, err := store.Lookup(ctx, e.key)
-	if err != nil {
-		return err
-	}
-	if !e.isOwnClaim(record) {
-		return nil
-	}
-
-	if err := e.forgetClaims(ctx, store); err != nil {
-		return fmt.Errorf("%w: the event counts as processed; delete its claim with Forget before a replay: %w",
-			idempotency.ErrTxEnded, err)
-	}
-	return fmt.Errorf("%w: a replay repeats what the handler wrote before its commit", idempotency.ErrTxEnded)
-}
-
-func (e *EventTx) forgetClaims(ctx context.Context, store idempotency.Operator) error {
-	if _, err := store.Forget(ctx, e.key); err != nil {
-		return err
-	}
-
-	for _, other := range e.Others {
-		// The timeout on ctx is meant for one event and would run out on a large batch, so each
-		// further claim gets its own.
-		forgetCtx, cancel := wait.Detached(ctx)
-		_, err := store.Forget(forgetCtx, other.Key)
-		cancel()
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }

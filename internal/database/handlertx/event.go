@@ -73,6 +73,12 @@ type EventTx struct {
 	mayHaveEnded atomic.Bool
 	hasEnded     bool
 
+	// mayBeIncomplete is set if such a handler returned nil although a statement had failed.
+	mayBeIncomplete bool
+
+	// committedClaims lists the claims that [EventTx.Withdraw] has found and has yet to delete.
+	committedClaims []idempotency.Key
+
 	// fatalErr is set once the transaction must not commit. The handler's later calls fail with it.
 	fatalErr error
 

@@ -16,7 +16,7 @@ import (
 
 // distantStore has the committed claims of an event's transaction, and takes a while to forget each.
 type distantStore struct {
-	idempotency.Operator
+	handlertx.ClaimStore
 	handlertx.Conn
 	forgotten int
 }

@@ -1,0 +1,104 @@
+package transaction
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// Doubt is a failed transaction whose claim may still exist, because the handler may have run COMMIT
+// itself and the database then failed. Until the doubt is settled, the event must neither run again
+// nor be skipped as a duplicate. It's safe for concurrent use, since a batch's events share one.
+type Doubt struct {
+	tx         Tx
+	handlerErr error
+
+	// settling is held while the store is being asked.
+	settling sync.Mutex
+
+	// mu guards rollbackErr, which is the store's latest answer.
+	mu          sync.Mutex
+	rollbackErr error
+}
+
+// Settle asks the store again to find and delete the claim, and returns an error while the doubt
+// remains. It doesn't wait for another event's call, or an outage would cost a batch one timeout for
+// each event.
+func (d *Doubt) Settle(ctx context.Context) error {
+	if !d.settling.TryLock() {
+		return d.Err()
+	}
+	defer d.settling.Unlock()
+
+	if d.Err() == nil {
+		return nil
+	}
+	rollbackErr := Rollback(ctx, d.tx)
+
+	d.mu.Lock()
+	d.rollbackErr = rollbackErr
+	d.mu.Unlock()
+
+	return d.Err()
+}
+
+// Err returns the reason why the doubt remains, or nil if it's settled.
+func (d *Doubt) Err() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	if errors.Is(d.rollbackErr, fault.ErrUnsettled) {
+		return d.rollbackErr
+	}
+	return nil
+}
+
+// HalfDoneErr returns the event's error if the handler is known to have committed, and otherwise
+// nil. The store may know that before it has managed to delete the claim.
+func (d *Doubt) HalfDoneErr() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	return halfDoneError(d.rollbackErr, d.handlerErr)
+}
+
+// Doubts passes an event's [Doubt] on to its other deliveries, since an outage can outlast the
+// broker's ack deadline. The zero value is ready to use, and it's safe for concurrent use.
+type Doubts struct {
+	mu     sync.Mutex // guards events
+	events map[event.Key]*Doubt
+}
+
+// Add records the doubt about an event.
+func (d *Doubts) Add(key event.Key, doubt *Doubt) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	// Starting over when the map is full keeps its memory bounded.
+	if d.events == nil || len(d.events) >= limits.MaxRedelivered {
+		d.events = make(map[event.Key]*Doubt)
+	}
+	d.events[key] = doubt
+}
+
+// Find returns the doubt about an event, or nil if there is none.
+func (d *Doubts) Find(key event.Key) *Doubt {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	return d.events[key]
+}
+
+// Remove forgets doubt, unless another delivery of the event has replaced it.
+func (d *Doubts) Remove(key event.Key, doubt *Doubt) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	if d.events[key] == doubt {
+		delete(d.events, key)
+	}
+}
