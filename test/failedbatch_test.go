@@ -1,6 +1,7 @@
 package idempotency_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
 func TestFailedBatch(t *testing.T) {
@@ -163,6 +165,23 @@ func TestFailedBatch(t *testing.T) {
 		require.Equal(t, []string{"lone", "a b"}, b.called(), "another attempt would repeat the writes")
 		require.ErrorContains(t, b.results["b"][0].Err, "committed part of its work")
 	})
+
+	for want, finding := range map[string]error{"nack nack": idempotency.ErrTxEnded, "ack ack": nil} {
+		inBubble(t, "WaitsToLearnWhetherTheHandlerHasCommitted/"+want, func(t *testing.T) {
+			b := setupBatching(t)
+			outage := failsFor(10*time.Minute, fault.ErrUnsettled)
+			b.store.wrap = func(tx idempotency.Tx) idempotency.Tx {
+				return hookedTx{Tx: tx, rollback: func(ctx context.Context) error { return cmp.Or(tx.Rollback(ctx), outage(), finding) }}
+			}
+			b.then = inBatches(func([]*message.Message) error { return errPaper })
+
+			msgs := b.together(orders("a", "b")...)
+			require.Equal(t, []string{"lone", "a b"}, b.called(), "another attempt could repeat the writes")
+			wait(time.Hour)
+
+			require.Equal(t, want, replies(msgs))
+		})
+	}
 
 	inBubble(t, "DoesNotCommitAnEventThatWasNackedWhileItRan", func(t *testing.T) {
 		b := setupBatching(t)

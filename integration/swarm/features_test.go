@@ -103,11 +103,12 @@ var (
 	refusedCommits = toggle("refused-commits").onlyIf(func(s setup) bool { return s[store] != "mariadb" })
 	// The handler executes COMMIT, and then fails. docs/limits.md admits a loss if a crash or a second consumer comes before the claim is withdrawn.
 	earlyCommits = toggle("early-commits").onlyIf(func(s setup) bool {
-		// It also admits one if the withdrawal waits too long for SQLite's only lock.
-		if s[store] == "sqlite" && s.has(backlog) && s.has(slowEvents) {
+		// Only the first instance withdraws the claim, and only while it may hold the message.
+		isWithdrawalSlow := s.has(badDatabase) || s[store] == "sqlite" && s.has(backlog) && s.has(slowEvents)
+		if isWithdrawalSlow && slices.ContainsFunc([]*feature{twoInstances, shortHold, longOutage, pauses}, s.has) {
 			return false
 		}
-		return s[handlerKind] == "plain" && s.takesFailures() && !slices.ContainsFunc([]*feature{badDatabase, crashes, restarts, rebalances, lostAcks}, s.has)
+		return s[handlerKind] == "plain" && s.takesFailures() && !slices.ContainsFunc([]*feature{crashes, restarts, rebalances, lostAcks}, s.has)
 	})
 	// An event with one of these flaws fails until the repair. A premature one also succeeds after a later one of its ordering key.
 	badEvents       = toggle("bad-events")

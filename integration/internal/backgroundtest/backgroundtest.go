@@ -32,6 +32,8 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	drivers.WithWAL().Run(t, simulated(dbtest.Scenarios{
 		"IdleHandlersSharePolls":       testIdleHandlersSharePolls,
 		"PauseTakesOneInterval":        testPauseTakesOneInterval,
+		"DeadConnectionHidesNoPause":   testDeadConnectionHidesNoPause,
+		"SlowPollStillSeesAPause":      testSlowPollStillSeesAPause,
 		"NewHandlerSeesTheLatestPause": testNewHandlerSeesTheLatestPause,
 		"WrapperDecidesAboutPauses":    testWrapperDecidesAboutPauses,
 		"BacklogHidesNoLeftovers":      testBacklogHidesNoLeftovers,

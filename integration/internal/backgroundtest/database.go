@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -32,6 +33,9 @@ type database struct {
 	admin *sql.DB
 
 	statements atomic.Int64
+
+	// losesNextPoll makes the next statement about pauses hang, in a driver that ignores the context.
+	losesNextPoll atomic.Bool
 
 	// mu guards the fields below.
 	mu        sync.Mutex
@@ -156,6 +160,12 @@ func (c conn) QueryContext(ctx context.Context, text string, args []driver.Named
 // delay holds a statement back, and reports whether it may still run. It avoids timers that are due
 // at once, because concurrent ones can crash the race detector under a simulated clock.
 func (c conn) delay(ctx context.Context, text string, args []driver.NamedValue) bool {
-	delay := c.db.note(fmt.Sprint(text, args))
+	statement := fmt.Sprint(text, args)
+	if strings.Contains(statement, pause.Prefix) && c.db.losesNextPoll.Swap(false) {
+		<-time.After(time.Minute)
+		return false
+	}
+
+	delay := c.db.note(statement)
 	return delay == 0 || wait.Sleep(ctx, delay)
 }

@@ -70,6 +70,33 @@ func testPauseTakesOneInterval(t *testing.T, d dbtest.Driver) {
 	require.Equal(t, 1, connections)
 }
 
+func testDeadConnectionHidesNoPause(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	s := (&service{store: db.Store, option: idempotency.WithPause(), handlers: handlers}).start(t)
+
+	for i := range handlers {
+		require.NoError(t, stores.Commit(t.Context(), db, idempotency.Claim{Key: idempotency.Key(pause.Key(name(i)))}))
+	}
+	db.losesNextPoll.Store(true)
+	_, connections := db.watch(limits.PauseIdleTime - time.Second)
+	s.send(t, handlers, "1")
+
+	require.Zero(t, db.countClaims("event_id = '1'"))
+	require.Equal(t, 2, connections, "the dead one and its replacement")
+}
+
+func testSlowPollStillSeesAPause(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	s := (&service{store: db.Store, option: idempotency.WithPause(), handlers: handlers}).start(t)
+	require.NoError(t, stores.Commit(t.Context(), db, idempotency.Claim{Key: idempotency.Key(pause.Key(name(0)))}))
+
+	db.slowDown(3*limits.StallTimeout, pause.Prefix)
+	_, connections := db.watch(limits.PauseGrace)
+
+	require.Len(t, s.log.With("the handler is paused;"), 1)
+	require.Equal(t, 1, connections)
+}
+
 func testNewHandlerSeesTheLatestPause(t *testing.T, d dbtest.Driver) {
 	db := open(t, d)
 	key := idempotency.Key(pause.Key(name(0)))

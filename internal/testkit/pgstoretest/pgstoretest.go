@@ -49,6 +49,8 @@ func Run(t *testing.T, open Open) {
 		{"ServerOnMacOSGetsNoKeepAlive", testNoKeepAliveOnMacOS},
 		{"DeferredErrorIsARollback", testDeferredError},
 		{"LostCommitAnswer", testLostCommit},
+		{"EarlyCommitAndOutage", testEarlyCommitAndOutage},
+		{"EarlyCommitOutlivesItsConnection", testEarlyCommitOutlivesItsConnection},
 		{"SessionEndsInThePool", testSessionEndsInThePool},
 		{"ServerThatDoesNotAnswer", testSilence},
 		{"Fault", testFault},

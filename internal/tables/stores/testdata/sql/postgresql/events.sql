@@ -229,7 +229,9 @@ select current_database()::text;
 
 -- polls.Statements.pauses
 select subscriber_id, event_id, topic, encode(fingerprint, 'base64'), to_json(claimed_at)
-	from shop.idempotency_claim where subscriber_id like '(paused) %';
+	from json_array_elements_text($1::text::json) watched (id), lateral (
+	select subscriber_id, event_id, topic, fingerprint, claimed_at from shop.idempotency_claim
+	where subscriber_id = watched.id and event_id = $2 limit 1) claim;
 
 -- Insert
 begin;
