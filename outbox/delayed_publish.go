@@ -45,6 +45,11 @@ func (o *Outbox) checkDelay(topic string, msg *message.Message) (time.Time, erro
 		return time.Time{}, fmt.Errorf("message %q: %w", msg.UUID, err)
 	}
 
+	// A relay to another broker passes on its event's ID and delay, and isn't asking for a retry.
+	if delay == delays.Inherited(msg) {
+		return dueAt, nil
+	}
+
 	if id, isOwn := handlerctx.Origin(msg.Context()).OwnEventID(topic, msg); isOwn {
 		return time.Time{}, fmt.Errorf("handler delayed its own event %q to its own topic, "+
 			"where it would be skipped as a duplicate; give the message a new event ID with OutgoingID", id)
@@ -67,11 +72,11 @@ func (o *Outbox) splitByDelay(
 			return nil, nil, err
 		}
 		if dueAt.IsZero() {
-			immediate = append(immediate, msg)
+			immediate = append(immediate, delays.ForBroker(msg, o.brokerMayReadDelays))
 			continue
 		}
 
-		encoded, err := encodeMessage(topic, msg, dueAt)
+		encoded, err := o.encodeMessage(topic, msg, dueAt)
 		if err != nil {
 			return nil, nil, invalidMessageError{err: err}
 		}

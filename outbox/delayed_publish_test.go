@@ -41,6 +41,13 @@ func (s *service) route(
 	t *testing.T, publisher message.Publisher, handler message.HandlerFunc, afterFailure func(*message.Message) error,
 ) error {
 	t.Helper()
+	return s.routeEvent(t, message.NewMessage(watermill.NewUUID(), nil), publisher, handler, afterFailure)
+}
+
+func (s *service) routeEvent(
+	t *testing.T, event *message.Message, publisher message.Publisher, handler message.HandlerFunc, afterFailure func(*message.Message) error,
+) error {
+	t.Helper()
 	result := make(chan error, 1)
 	router := message.NewDefaultRouter(nil)
 	router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
@@ -62,7 +69,6 @@ func (s *service) route(
 	router.AddHandler("remind", "orders", orders, "orders", publisher, handler)
 	run(t, router)
 
-	event := message.NewMessage(watermill.NewUUID(), nil)
 	orders <- event
 	await.Receive(t, event.Acked())
 	return <-result

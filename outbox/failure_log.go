@@ -27,6 +27,9 @@ const (
 
 	delayedFailureText = "outbox cannot use its table of delayed messages, so they will be late; repair the database"
 
+	rejectedDelayText = "the outbox table rejects some delayed messages, and later ones are overtaking them; " +
+		"change the table to accept them, or delete their rows as docs/reference/outbox.md#rejected-delayed-messages describes"
+
 	sequentialFailureText = "outbox cannot publish its next message, and all its topics wait until an instance can; " +
 		"repair the broker"
 

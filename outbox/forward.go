@@ -12,6 +12,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
@@ -80,6 +81,9 @@ type forwarder struct {
 	// brokerDelays is what broker does with a delay.
 	brokerDelays delays.Support
 
+	// brokerReadsDelays is set if broker needs the metadata even of a delay that's over.
+	brokerReadsDelays bool
+
 	databaseFailures failureTracker
 	brokerFailures   failureTracker
 
@@ -124,15 +128,16 @@ func newForwarder(
 
 	log := &failureLog{logger: logger, table: o.table}
 	return &forwarder{
-		outbox:           o,
-		broker:           broker,
-		logger:           logger,
-		waker:            newCommitWaker(),
-		brokerDelays:     delays.SupportOf(broker),
-		databaseFailures: failureTracker{log: log, text: databaseFailureText},
-		brokerFailures:   failureTracker{log: log, text: brokerText},
-		publishGrace:     publishGrace,
-		nextTxPollAt:     time.Now().Add(txPollInterval),
+		outbox:            o,
+		broker:            broker,
+		logger:            logger,
+		waker:             newCommitWaker(),
+		brokerDelays:      delays.SupportOf(broker),
+		brokerReadsDelays: compat.ReadsDelays(broker),
+		databaseFailures:  failureTracker{log: log, text: databaseFailureText},
+		brokerFailures:    failureTracker{log: log, text: brokerText},
+		publishGrace:      publishGrace,
+		nextTxPollAt:      time.Now().Add(txPollInterval),
 	}
 }
 
@@ -209,6 +214,10 @@ func (f *forwarder) isDrained() bool {
 // publishAsync calls the broker's publisher in a new goroutine and returns a channel for the
 // result. If the publisher panics or calls runtime.Goexit, the result is an error.
 func (f *forwarder) publishAsync(topic string, msg *message.Message) <-chan error {
+	// A delay that isn't over comes from an instance without WithDelays, and is left to the broker.
+	if f.outbox.hasDelays() && delays.Of(msg).IsOver() {
+		msg = delays.ForBroker(msg, f.brokerReadsDelays)
+	}
 	f.outbox.delayWarning.Check(f.outbox.logger, f.brokerDelays, topic, msg)
 
 	result := make(chan error, 1)

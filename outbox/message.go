@@ -13,6 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
@@ -56,7 +57,7 @@ type encodedMessage struct {
 }
 
 // encodeMessage validates and encodes msg. It gives msg a UUID if it has none.
-func encodeMessage(topic string, msg *message.Message, dueAt time.Time) (encodedMessage, error) {
+func (o *Outbox) encodeMessage(topic string, msg *message.Message, dueAt time.Time) (encodedMessage, error) {
 	if topic == "" {
 		return encodedMessage{}, errors.New("the topic is empty")
 	}
@@ -69,25 +70,34 @@ func encodeMessage(topic string, msg *message.Message, dueAt time.Time) (encoded
 		return encodedMessage{}, fmt.Errorf("topic, UUID or metadata of message %q is not UTF-8; encode it", msg.UUID)
 	}
 
-	// The message's context isn't stored, so its delay and trace are copied into the metadata.
-	envelope := outboxes.Envelope{
+	encoded, err := json.Marshal(outboxes.Envelope{
 		Topic:    topic,
 		UUID:     msg.UUID,
 		Payload:  msg.Payload,
-		Metadata: compat.WithDelay(msg).Metadata,
-	}
-	if withTrace, ok := msg.Context().Value(contract.TraceKey{}).(contract.TraceFunc); ok {
-		envelope.Metadata = withTrace(msg.Context(), envelope.Metadata)
-	}
-
-	// Once the outbox has served a delay, nothing downstream should apply it again. A dead letter
-	// is the exception, because Watermill's DelayOnError bases each delay on the previous one.
-	if !dueAt.IsZero() && !isDeadLetterAfterHandler(msg.Context(), msg) {
-		delays.Remove(envelope.Metadata)
-	}
-
-	encoded, err := json.Marshal(envelope)
+		Metadata: o.metadataToStore(topic, msg),
+	})
 	return encodedMessage{envelope: encoded, dueAt: dueAt}, err
+}
+
+// metadataToStore returns a copy of msg's metadata with what's needed from its context, which isn't
+// stored.
+func (o *Outbox) metadataToStore(topic string, msg *message.Message) message.Metadata {
+	ctx := msg.Context()
+
+	stored := compat.WithDelay(msg)
+	if o.hasDelays() {
+		stored = delays.ForBroker(stored, o.brokerMayReadDelays)
+	}
+
+	handler := handlerctx.Origin(ctx)
+	if id, isOwn := handler.OwnEventID(topic, msg); isOwn && !isDeadLetterAfterHandler(ctx, msg) {
+		event.MarkRepublished(stored.Metadata, event.Key{SubscriberID: handler.Key.SubscriberID, EventID: id})
+	}
+
+	if withTrace, ok := ctx.Value(contract.TraceKey{}).(contract.TraceFunc); ok {
+		return withTrace(ctx, stored.Metadata)
+	}
+	return stored.Metadata
 }
 
 // decodeMessage is the inverse of encodeMessage.

@@ -51,6 +51,10 @@ type Outbox struct {
 	// delaySupport is also read by the middleware, through [delays.SupportOf].
 	delaySupport delays.Support
 
+	// brokerMayReadDelays is true unless a Publisher knows that its broker doesn't need delay
+	// metadata. A bare Outbox stores the metadata, and leaves the decision to the forwarder.
+	brokerMayReadDelays bool
+
 	// delayWarning is shared by everything that hands this outbox's messages to a broker.
 	delayWarning delays.Warning
 
@@ -150,6 +154,7 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 			return nil, err
 		}
 		o.delaySupport = delays.Honored
+		o.brokerMayReadDelays = true
 	}
 
 	return o, nil

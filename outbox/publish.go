@@ -42,9 +42,8 @@ func (o *Outbox) storeAndReport(ctx context.Context, findTx txFinder, topic stri
 		return err
 	}
 
-	// These calls check for reused event IDs. Both do nothing if handler is nil.
+	// This checks for reused event IDs. It does nothing if handler is nil.
 	handler.NoteOutgoing(o.table, topic, messages)
-	handler.NoteRepublished(topic, messages) //nolint:contextcheck // The handler is a context itself.
 	return nil
 }
 
@@ -77,7 +76,7 @@ func (o *Outbox) store(ctx context.Context, findTx txFinder, topic string, messa
 			return err
 		}
 
-		encoded, err := encodeMessage(topic, msg, dueAt)
+		encoded, err := o.encodeMessage(topic, msg, dueAt)
 		if err != nil {
 			return invalidMessageError{err: err}
 		}

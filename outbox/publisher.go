@@ -92,6 +92,7 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 	if err != nil {
 		return nil, err
 	}
+	o.brokerMayReadDelays = compat.ReadsDelays(broker)
 
 	p := &Publisher{outbox: o, broker: broker, safety: safetyOf(broker), brokerDelays: delays.SupportOf(broker)}
 	p.stopped, p.stop = context.WithCancel(context.Background())
@@ -144,7 +145,7 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 // anything the broker's marshaler needs in the metadata.
 //
 // With [WithDelays], a message that has a Watermill delay is stored until it's due, even if it
-// would otherwise be sent immediately. Without that option, Kafka and RabbitMQ ignore the delay.
+// would otherwise be sent immediately. Without that option, most brokers ignore the delay.
 //
 // Always return Publish's error from your handler. See the [outbox reference] for errors, size
 // limits and sharding.

@@ -23,8 +23,12 @@ const (
 // instance is at work, and this one stands by until its next check.
 type scheduler struct {
 	outbox   *Outbox
+	mover    *mover
 	waker    *commitWaker
 	failures failureTracker
+
+	// rejections reports the messages that the mover is passing over.
+	rejections failureTracker
 
 	// next is the earliest message that the last check left in the table, or nil if it saw none.
 	next *delayedEntry
@@ -33,23 +37,15 @@ type scheduler struct {
 	nextTxCheckAt time.Time
 }
 
-// moveResult is the outcome of an attempt to move a batch of due messages.
-type moveResult struct {
-	// count is the number of messages that were moved, and offsets is where they are in the outbox.
-	count   int
-	offsets offsetRange
-
-	// next is the earliest message left in the table, or nil if none is due before the next check.
-	next *delayedEntry
-}
-
 // newScheduler returns a scheduler that feeds f.
 func newScheduler(f *forwarder) *scheduler {
 	log := &failureLog{logger: f.logger, table: f.outbox.table}
 	return &scheduler{
-		outbox:   f.outbox,
-		waker:    f.waker,
-		failures: failureTracker{log: log, text: delayedFailureText},
+		outbox:     f.outbox,
+		mover:      &mover{outbox: f.outbox},
+		waker:      f.waker,
+		failures:   failureTracker{log: log, text: delayedFailureText},
+		rejections: failureTracker{log: log, text: rejectedDelayText},
 	}
 }
 
@@ -67,6 +63,12 @@ func (s *scheduler) loop(ctx context.Context) {
 		}
 
 		s.failures.resolve()
+		if err := s.mover.rejection(); err != nil {
+			s.rejections.record(err)
+		} else {
+			s.rejections.resolve()
+		}
+
 		wait.Sleep(ctx, s.timeToNextCheck())
 	}
 }
@@ -74,6 +76,9 @@ func (s *scheduler) loop(ctx context.Context) {
 // check moves the messages that are due, waiting for each batch to be forwarded before it moves the
 // next. It stops early if the outbox is blocked or another instance takes over.
 func (s *scheduler) check(ctx context.Context) error {
+	if err := s.mover.recheck(ctx); err != nil {
+		return err
+	}
 	if s.isIdle(ctx) {
 		return nil
 	}
@@ -117,7 +122,7 @@ func (s *scheduler) moveBatch(ctx context.Context, limit int) (moveResult, error
 	ctx, cancel := withPollGrace(ctx)
 	defer cancel()
 
-	moved, err := s.outbox.moveDue(ctx, limit, s.next)
+	moved, err := s.mover.moveDue(ctx, limit, s.next)
 	if err != nil {
 		return moveResult{}, err
 	}
@@ -136,49 +141,4 @@ func (s *scheduler) timeToNextCheck() time.Duration {
 		return dueCheckInterval
 	}
 	return s.next.timeLeft()
-}
-
-// moveDue moves up to limit due messages to the outbox. If expected isn't nil, it moves nothing
-// when that message has already left the table.
-func (o *Outbox) moveDue(ctx context.Context, limit int, expected *delayedEntry) (moveResult, error) {
-	return queryInTx(ctx, o, func(ctx context.Context, q querier) (moveResult, error) {
-		if err := o.delayed.lock(ctx, q); err != nil {
-			return moveResult{}, err
-		}
-
-		// The extra entry shows what comes after a full batch.
-		entries, err := o.delayed.list(ctx, q, limit+1)
-		if err != nil || len(entries) == 0 {
-			return moveResult{}, err
-		}
-
-		ids := dueIDs(entries, limit)
-		isOvertaken := expected != nil && entries[0].comesAfter(*expected)
-		if len(ids) == 0 || isOvertaken {
-			return moveResult{next: &entries[0]}, nil
-		}
-
-		result := moveResult{count: len(ids)}
-		if len(entries) > len(ids) {
-			result.next = &entries[len(ids)]
-		}
-		result.offsets, err = o.delayed.move(ctx, q, ids)
-		return result, err
-	})
-}
-
-// dueIDs returns the IDs of up to limit leading entries that are due and fit in one batch. The
-// first is exempt from maxBatchBytes, or an oversized message would never be moved.
-func dueIDs(entries []delayedEntry, limit int) []int64 {
-	var ids []int64
-	totalBytes := 0
-	for i, e := range entries {
-		totalBytes += e.size
-		isTooLarge := i > 0 && totalBytes > maxBatchBytes
-		if e.timeLeft() > 0 || i == limit || isTooLarge {
-			break
-		}
-		ids = append(ids, e.id)
-	}
-	return ids
 }

@@ -168,12 +168,17 @@ func (p *Publisher) drain(ctx context.Context) drainStatus {
 // drainDue forwards one batch of delayed messages that are due, since a short-lived job may shut
 // down before its scheduler has run at all.
 func (p *Publisher) drainDue(ctx context.Context) drainStatus {
-	moved, err := p.outbox.moveDue(ctx, maxBatchMessages, nil)
+	m := &mover{outbox: p.outbox}
+	moved, err := m.moveDue(ctx, maxBatchMessages, nil)
 	if err != nil {
 		const text = "idempotency: Shutdown cannot check for delayed messages that are due; " +
 			"they stay stored until an instance forwards them"
 		logs.To(p.outbox.logger).WarnContext(ctx, text, "table", p.outbox.delayed.tableName(), "err", err)
 		return drainIncomplete
+	}
+
+	if err := m.rejection(); err != nil {
+		logs.To(p.outbox.logger).ErrorContext(ctx, "idempotency: "+rejectedDelayText, "table", p.outbox.table, "err", err)
 	}
 
 	if moved.count == 0 {

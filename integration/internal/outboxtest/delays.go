@@ -15,6 +15,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
@@ -25,6 +26,7 @@ func runDelays(t *testing.T, drivers dbtest.Drivers) {
 		"DelaysKeepTheirOrder/total": testDelaysKeepTheirOrder(outbox.WithKey(nil)),
 		"DelaysKeepTheirOrder/keyed": testDelaysKeepTheirOrder(ByLetter),
 		"DelayMayLastForCenturies":   testDelayMayLastForCenturies,
+		"DelayPassesARejectedOne":    testDelayPassesARejectedOne,
 		"DelaysNeedTheirTable":       simulated(testDelaysNeedTheirTable),
 	})
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
@@ -194,4 +196,35 @@ func testDelayIgnoresAFastClock(t *testing.T, db *sql.DB) {
 	makeDue(t, db)
 	require.NoError(t, startWithDelays(t, db, broker).Shutdown())
 	require.Len(t, broker.Messages, 1)
+}
+
+func testDelayPassesARejectedOne(t *testing.T, d dbtest.Driver) {
+	db, _ := d.Empty(t, 4)
+	Open(t, db, outbox.WithDelays())
+	addLimit := "alter table idempotency_outbox add constraint small check (length(envelope) < 1000)"
+	dropLimit := "alter table idempotency_outbox drop constraint small"
+	switch {
+	case d.Is("PostgreSQL"):
+		addLimit = strings.Replace(addLimit, "envelope", "payload", 1)
+	case d.Is("SQLite"):
+		addLimit = `create trigger small before insert on idempotency_outbox when length(new.envelope) >= 1000
+			begin select raise(abort, 'too large'); end`
+		dropLimit = "drop trigger small"
+	}
+	dbtest.ExecuteAll(t, db, addLimit)
+	broker := NewBroker()
+	publisher := startWithDelays(t, db, broker)
+	later := func(uuid string) *message.Message { return delayed(t.Context(), uuid, delay.For(time.Hour)) }
+	large := later("large")
+	large.Payload = make([]byte, 1000)
+
+	require.NoError(t, publisher.Publish("labels", later("first"), large, later("last")))
+	makeDue(t, db)
+
+	require.Equal(t, []string{"first", "last"}, broker.UUIDs(t, 2))
+	require.Equal(t, 1, countDelayed(t, db))
+
+	// The change can lose a deadlock to the forwarder.
+	await.True(t, func() bool { return dbtest.ErrorOf(db.ExecContext(t.Context(), dropLimit)) == nil })
+	await.True(t, func() bool { return broker.Next(t).UUID == "large" })
 }

@@ -222,6 +222,8 @@ func testDelayed(t *testing.T, d dbtest.Driver) {
 	dbtest.ExecuteAll(t, s.Pool,
 		"insert into idempotency_outbox_delayed (due_at, envelope) values ('2020-01-01', '"+releasedEnvelope+"')")
 	want := []*message.Message{{UUID: "old", Payload: []byte("O-104"), Metadata: message.Metadata{"event_id": "R-1"}}}
+	publisher, err := outbox.NewPublisher(t.Context(), s.Pool, outboxtest.NewBroker(), outbox.WithDelays())
+	require.NoError(t, err)
 
 	handle := newMiddleware(t, storeOf(t, d, s)).Middleware(func(event *message.Message) ([]*message.Message, error) {
 		for _, msg := range draw() {
@@ -233,7 +235,7 @@ func testDelayed(t *testing.T, d dbtest.Driver) {
 			delayed := msg.Copy()
 			delayed.SetContext(event.Context())
 			delay.Message(delayed, delay.For(time.Hour))
-			require.NoError(t, box.Publish("labels", delayed))
+			require.NoError(t, publisher.Publish("labels", delayed))
 		}
 		return nil, nil
 	})

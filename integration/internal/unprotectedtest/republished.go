@@ -13,6 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
 // This file has the scenarios of handlers that publish their event again in order to retry it later.
@@ -24,6 +25,25 @@ func (p publishing) addRepublishing(name string, change func(again *message.Mess
 		change(again)
 		return p.publisher.Publish(name, again)
 	})
+}
+
+// returnCopies has the outbox forward its messages, and gives them to another instance whose handlers
+// do nothing. It returns that instance once it has acked them all.
+func (p publishing) returnCopies(opts ...idempotency.Option) publishing {
+	require.Empty(p.t, p.republishedLines(), "so far, the handlers could be relays")
+
+	other := publishing{service: newService(p.t, p.db.store, opts...)}
+	for name := range p.Handlers() {
+		other.AddConsumerHandler(name, name, other.broker, func(*message.Message) error { return nil })
+	}
+	other.start()
+
+	forwarder, err := outbox.NewPublisher(p.t.Context(), p.db.Pool, other.broker)
+	require.NoError(p.t, err)
+	forwarder.Start(p.t.Context(), other.Router)
+	await.Value(p.t, 0, func() int { return outboxtest.Backlog(p.t, p.box) })
+	require.NoError(p.t, forwarder.Shutdown())
+	return other
 }
 
 func (p publishing) republishedLines(texts ...string) []string {
@@ -51,6 +71,7 @@ func testRepublishedEventIsReported(t *testing.T, d dbtest.Driver) {
 	p.sendToEach()
 
 	p.requireWays(4, 1)
+	p = p.returnCopies()
 	require.Len(t, p.republishedLines(), 2)
 	require.Len(t, p.republishedLines("handler=copy", "event_id=", "OutgoingID"), 1)
 	require.Len(t, p.republishedLines("handler=new-uuid"), 1)
@@ -59,7 +80,8 @@ func testRepublishedEventIsReported(t *testing.T, d dbtest.Driver) {
 func testRepublishedEventWithKey(t *testing.T, d dbtest.Driver) {
 	// Like a Kafka position, the fallback comes from the context, and changes when a message is published again.
 	fromContext := func(msg *message.Message) (string, error) { return message.HandlerNameFromCtx(msg.Context()), nil }
-	p := newPublishing(t, d, idempotency.WithKey(idempotency.FirstKey(idempotency.MetadataKey("order"), fromContext)))
+	withKey := idempotency.WithKey(idempotency.FirstKey(idempotency.MetadataKey("order"), fromContext))
+	p := newPublishing(t, d, withKey)
 	p.addRepublishing("same-order", func(again *message.Message) { again.UUID = "new" })
 	p.addRepublishing("other-order", func(again *message.Message) { again.Metadata.Set("order", "O-2") })
 	p.addRepublishing("position", func(*message.Message) {})
@@ -72,6 +94,7 @@ func testRepublishedEventWithKey(t *testing.T, d dbtest.Driver) {
 	p.send("position", 1)
 
 	p.requireWays(3, 0)
+	p = p.returnCopies(withKey)
 	require.Len(t, p.republishedLines(), 1)
 	require.Len(t, p.republishedLines("handler=same-order"), 1)
 }
@@ -101,5 +124,22 @@ func testRepublishedBatchIsReported(t *testing.T, d dbtest.Driver) {
 		return hasBatched.Load()
 	})
 
-	require.Len(t, p.republishedLines(), int(p.sent.Load()))
+	require.Len(t, p.returnCopies().republishedLines(), int(p.sent.Load()))
+}
+
+// Both the relay and the consumer on the other broker get an ordinary duplicate.
+func testRelayIsNotReported(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d)
+	p.addRepublishing("orders", func(*message.Message) {})
+	p.AddConsumerHandler("consumer", "relayed", p.broker, func(*message.Message) error { return nil })
+	p.start()
+	p.publisher.Start(t.Context(), p.Router)
+
+	event := message.NewMessage("O-1", nil)
+	require.NoError(t, p.broker.Publish("orders", event, event))
+	relayed := p.out.Next(t).Copy()
+	require.NoError(t, p.broker.Publish("relayed", relayed, relayed))
+
+	require.Equal(t, "O-1", relayed.UUID)
+	require.Empty(t, p.log.With("level=ERROR"))
 }

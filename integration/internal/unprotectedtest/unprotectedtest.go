@@ -46,6 +46,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"SameOutgoingIDIsReported":          testSameOutgoingIDIsReported,
 
 		"RepublishedEventIsReported": testRepublishedEventIsReported,
+		"RelayIsNotReported":         testRelayIsNotReported,
 		"RepublishedEventWithKey":    testRepublishedEventWithKey,
 		"RepublishedBatchIsReported": testRepublishedBatchIsReported,
 	})

@@ -59,6 +59,7 @@ func TestMySQLOutboxWithOptions(t *testing.T) {
 			box := outboxtest.Open(t, db, schema)
 			outboxtest.Publish(t, db, box, "1", "2")
 			outboxtest.Open(t, db, schema) // New tries more statements if messages wait.
+			outboxtest.Open(t, db, schema, outbox.WithDelays())
 
 			outboxtest.RequireForwarded(t, box, "1", "2")
 

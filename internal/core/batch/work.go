@@ -9,6 +9,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/calls"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
@@ -64,6 +65,7 @@ func (r *Runner) newWork(ctx context.Context, h *Handler, tx transaction.Tx, mem
 			Handler:  h.name,
 			Key:      m.Claim.Key,
 			Msg:      &e.msg,
+			Delay:    compat.DelayIn(m.Msg.Metadata),
 			Tx:       rawTx,
 			Calls:    &e.calls,
 			Tracer:   r.Tracer,

@@ -20,6 +20,12 @@ func IsDeadLetter(msg *message.Message) bool {
 	return handler != "" && handler == message.HandlerNameFromCtx(msg.Context())
 }
 
+// HasFailed reports whether middleware.PoisonQueue has marked msg as failed in any handler.
+func HasFailed(msg *message.Message) bool {
+	_, ok := msg.Metadata[poisonedHandlerKey]
+	return ok
+}
+
 // HasFailedIn reports whether middleware.PoisonQueue has marked msg as failed in the given handler.
 // An empty name counts too, since that's what PoisonQueue records if other middleware has replaced
 // the message's context.
@@ -37,6 +43,17 @@ func ClearFailure(msg *message.Message, handler string) {
 
 	msg.Metadata = maps.Clone(msg.Metadata)
 	delete(msg.Metadata, poisonedHandlerKey)
+}
+
+// Delay holds the values of Watermill's two metadata keys for a delay. Package delays interprets them.
+type Delay struct {
+	Until string
+	For   string
+}
+
+// DelayIn returns the delay in metadata, or the zero value if there is none.
+func DelayIn(metadata message.Metadata) Delay {
+	return Delay{Until: metadata.Get(delay.DelayedUntilKey), For: metadata.Get(delay.DelayedForKey)}
 }
 
 // WithDelay returns a copy of msg that has the delay from delay.WithContext, if any, in its

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"reflect"
-	"regexp"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 )
@@ -28,10 +27,6 @@ const (
 )
 
 const goChannelPackage = "github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
-
-// kafkaOrRabbitMQPackages matches the packages that provide publishers for those brokers.
-var kafkaOrRabbitMQPackages = regexp.MustCompile(
-	`^github\.com/(ThreeDotsLabs/watermill-(kafka|amqp)/.*|watermill-idempotency/idempotency/amqpmessage)$`)
 
 // IsRelay reports whether a handler belongs to Watermill's Forwarder or Requeuer, whose messages
 // must not be deduplicated. The Forwarder's messages are only envelopes for other messages, and the
@@ -79,9 +74,4 @@ func PublishesToGoChannel(ctx context.Context) bool {
 // ReadsFromGoChannel is [PublishesToGoChannel] for the handler's subscriber.
 func ReadsFromGoChannel(ctx context.Context) bool {
 	return message.SubscriberNameFromCtx(ctx) == goChannelName
-}
-
-func isKafkaOrRabbitMQ(v reflect.Value) bool {
-	v = concrete(v)
-	return v.IsValid() && kafkaOrRabbitMQPackages.MatchString(v.Type().PkgPath())
 }

@@ -67,11 +67,6 @@ func ReachesGoChannel(pub message.Publisher) bool {
 	return reaches(pub, IsGoChannel)
 }
 
-// ReachesKafkaOrRabbitMQ reports whether pub is or wraps a publisher for one of those brokers.
-func ReachesKafkaOrRabbitMQ(pub message.Publisher) bool {
-	return reaches(pub, isKafkaOrRabbitMQ)
-}
-
 // PublisherField returns the first field of the given type in pub, or in a publisher that it wraps.
 func PublisherField(pub message.Publisher, fieldType reflect.Type) (reflect.Value, bool) {
 	search := newFieldSearch(publisherType, func(field reflect.Value) bool {

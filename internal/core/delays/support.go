@@ -33,7 +33,7 @@ func SupportOf(publisher message.Publisher) Support {
 	switch {
 	case isOutbox && declared.Uint() == uint64(Honored):
 		return Honored
-	case !isOutbox && compat.ReachesKafkaOrRabbitMQ(publisher):
+	case !isOutbox && compat.IgnoresDelays(publisher):
 		return Ignored
 	default:
 		return Unknown

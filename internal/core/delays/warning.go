@@ -24,16 +24,16 @@ func (w *Warning) Check(logger watermill.LoggerAdapter, support Support, topic s
 
 	for _, msg := range messages {
 		d := Of(msg)
-		if !d.IsPending() {
+		if d.IsOver() {
 			continue
 		}
 
 		if w.isLogged.CompareAndSwap(false, true) {
-			const text = "idempotency: a delayed message is being sent immediately, because Kafka and RabbitMQ " +
-				"ignore delays; publish it through an outbox with outbox.WithDelays"
+			const text = "idempotency: a delayed message is being sent immediately, because the broker ignores delays; " +
+				"publish it through an outbox with outbox.WithDelays"
 
 			// Watermill's loggers have no warning level, so a warning would pass for information.
-			logs.To(logger).Error(text, "topic", topic, "message_uuid", msg.UUID, "delayed_until", d.until)
+			logs.To(logger).Error(text, "topic", topic, "message_uuid", msg.UUID, "delayed_until", d.Until)
 		}
 		return
 	}

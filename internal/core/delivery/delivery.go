@@ -120,6 +120,7 @@ func (d *delivery) claimEvent(ctx context.Context) (tx transaction.Tx, existing 
 // now.
 func (d *delivery) skipDuplicate(existing *event.Record) attemptResult {
 	d.result.ClaimedAt = existing.ClaimedAt
+	d.runner.Tracer.AlreadyClaimed(d.Info(), d.msg)
 
 	// The retry policy recognizes a conflict, and blames the message for it instead of the
 	// database.

@@ -23,6 +23,9 @@ type Tracer interface {
 	// Identified is called once the event ID is known. plainID is the ID without its shard key.
 	Identified(info event.Info, msg *message.Message, plainID string)
 
+	// AlreadyClaimed is called for a message that's a duplicate or a conflict.
+	AlreadyClaimed(info event.Info, msg *message.Message)
+
 	// Handle must call run, which runs the handler. tx is the database driver's transaction.
 	Handle(info event.Info, tx any, run func())
 

@@ -74,6 +74,7 @@ func (r *Runner) Deliver(
 		subscription: subscription,
 		arrival:      arrival,
 		handlerName:  handlerName,
+		delay:        compat.DelayIn(msg.Metadata),
 	}
 	outer := handlerctx.From(msg.Context())
 

@@ -6,6 +6,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/calls"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
@@ -29,6 +30,9 @@ type delivery struct {
 	subscription inbound.Subscription
 	arrival      *inbound.Arrival
 	handlerName  string
+
+	// delay is msg's delay metadata, from before the handler could change it.
+	delay compat.Delay
 
 	// caller is set for a nested handler. It is the handler that called this one directly and will
 	// receive its error.

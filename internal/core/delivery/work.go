@@ -23,6 +23,7 @@ func (d *delivery) withTransaction(ctx context.Context, tx transaction.Tx) *hand
 		Handler: d.handlerName,
 		Key:     d.claim.Key,
 		Msg:     d.msg,
+		Delay:   d.delay,
 		Tx:      tx.Raw(),
 		Calls:   &d.calls,
 		Events:  d.runner.Events,
@@ -85,6 +86,7 @@ func (d *delivery) source() produced.Source {
 		Info:         d.Info(),
 		Arrival:      d.arrival,
 		Watch:        &d.watch,
+		Delay:        d.delay,
 		NotPublished: d.parker.NotPublishedFunc(),
 	}
 }

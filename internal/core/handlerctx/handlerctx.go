@@ -27,6 +27,9 @@ type Context struct {
 	Key     event.Key
 	Msg     *message.Message
 
+	// Delay is the delay metadata that Msg arrived with, which the handler may copy to its messages.
+	Delay compat.Delay
+
 	// Tx is the transaction as the store gives it to handlers, or a [LazyTx].
 	Tx any
 

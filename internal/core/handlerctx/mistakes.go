@@ -74,35 +74,8 @@ func (c *Context) NoteOutgoing(outbox, topic string, messages []*message.Message
 	}
 }
 
-// NoteRepublished records a mistake for a message that takes the handler's own event ID back to its
-// own topic. The claim will have committed by the time that message arrives, so the handler never
-// gets it. c may be nil.
-func (c *Context) NoteRepublished(topic string, messages []*message.Message) {
-	var ownIDs []string
-	for _, msg := range messages {
-		if id, isOwn := c.OwnEventID(topic, msg); isOwn {
-			ownIDs = append(ownIDs, id)
-		}
-	}
-	if len(ownIDs) == 0 {
-		return
-	}
-
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	// Append directly, since addMistakeLocked would keep only the first event of a batch.
-	for _, id := range ownIDs {
-		c.mistakes = append(c.mistakes, mistake{
-			label:  logs.RepublishedEvent,
-			advice: "return an error to retry the event, or give the message a new event ID with OutgoingID",
-			cause:  fmt.Errorf("event %q was published to topic %q", id, topic),
-		})
-	}
-}
-
-// OwnEventID reports whether publishing msg to topic would bring an event that the handler is
-// processing back to the handler, and if so returns the event's ID. c may be nil.
+// OwnEventID reports whether msg has the ID of an event that the handler is processing and topic has
+// the name of the handler's own topic. If so, it returns the event's ID. c may be nil.
 func (c *Context) OwnEventID(topic string, msg *message.Message) (string, bool) {
 	if c == nil || topic != message.SubscribeTopicFromCtx(c) {
 		return "", false

@@ -3,6 +3,7 @@ package produced
 import (
 	"context"
 	"fmt"
+	"maps"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -62,7 +63,7 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 
 	stored := copiesToStore(produced, topic)
 	if from.honorsDelays() {
-		if err := prepareDelays(topic, produced, stored); err != nil {
+		if err := prepareDelays(topic, delays.Delay(from.Delay), produced, stored); err != nil {
 			return nil, err
 		}
 	}
@@ -71,9 +72,9 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 
 // prepareDelays records in each stored copy the delay that the outbox will apply to the original,
 // and fails if the outbox would refuse it. After the commit, it would be too late to correct that.
-func prepareDelays(topic string, produced, stored []*message.Message) error {
+func prepareDelays(topic string, inherited delays.Delay, produced, stored []*message.Message) error {
 	for i, msg := range produced {
-		delay := delays.Of(msg)
+		delay := delays.OfOutgoing(msg, inherited)
 		if !delay.IsSet() {
 			continue
 		}
@@ -87,6 +88,12 @@ func prepareDelays(topic string, produced, stored []*message.Message) error {
 		}
 
 		delay.SetIn(stored[i].Metadata)
+
+		// Without the handler's context, the outbox wouldn't recognize an inherited delay.
+		if delay != delays.Of(msg) {
+			msg.Metadata = maps.Clone(msg.Metadata)
+			delay.SetIn(msg.Metadata)
+		}
 	}
 	return nil
 }

@@ -21,6 +21,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
@@ -62,6 +63,9 @@ type Source struct {
 
 	Arrival *inbound.Arrival
 	Watch   *progress.Watch
+
+	// Delay is the delay metadata that the event arrived with.
+	Delay compat.Delay
 
 	// NotPublished is set only for a parked event. Such an event gets one try at publishing, and
 	// then goes back to the parking table with the error that is passed here.

@@ -4,6 +4,7 @@ package warnings
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -86,6 +87,19 @@ func (l *Listener) Listen(_ context.Context, result event.Result) {
 	l.checkUnusedTx(handler, result)
 	l.checkFailureStreak(handler, result)
 	l.checkDuplicateStreak(result)
+}
+
+// AlreadyClaimed reports a message that the handler published to itself, probably to retry the event
+// later. It logs every such event, since an operator needs all the IDs to repair the damage.
+func (l *Listener) AlreadyClaimed(info event.Info, msg *message.Message) {
+	if !event.IsRepublished(msg.Metadata, info.Key) {
+		return
+	}
+
+	const line = "idempotency: " + string(logs.RepublishedEvent) +
+		"; return an error to retry the event, or give the message a new event ID with OutgoingID"
+	cause := fmt.Errorf("event %q was published to topic %q", info.EventID, info.Topic)
+	l.Logger.Error(logs.RecordMistake(logs.RepublishedEvent, line), cause, info.Fields())
 }
 
 // InstalledTwice warns that a message has passed through the middleware twice.

@@ -1,0 +1,128 @@
+package postgresql_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill-nats/v2/pkg/jetstream"
+	"github.com/ThreeDotsLabs/watermill-nats/v2/pkg/nats"
+	"github.com/ThreeDotsLabs/watermill-redisstream/pkg/redisstream"
+	wsql4 "github.com/ThreeDotsLabs/watermill-sql/v4/pkg/sql"
+	"github.com/ThreeDotsLabs/watermill/components/delay"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+)
+
+func TestDelayedSQLSubscriberGetsTheOutboxsDelayedMessages(t *testing.T) {
+	t.Parallel()
+	for name, newBroker := range map[string]func(wsql4.Beginner) (message.Publisher, error){
+		"DelayedPublisher": func(db wsql4.Beginner) (message.Publisher, error) {
+			return wsql4.NewDelayedPostgreSQLPublisher(db, wsql4.DelayedPostgreSQLPublisherConfig{})
+		},
+		"QueuePublisher": func(db wsql4.Beginner) (message.Publisher, error) {
+			return wsql4.NewPublisher(db, wsql4.PublisherConfig{SchemaAdapter: wsql4.PostgreSQLQueueSchema{}}, nil)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			db, _ := dbtest.PGX.Empty(t, 4)
+			subscriber, err := wsql4.NewDelayedPostgreSQLSubscriber(wsql4.BeginnerFromStdSQL(db), wsql4.DelayedPostgreSQLSubscriberConfig{})
+			require.NoError(t, err)
+			deadlines, err := subscriber.Subscribe(t.Context(), "deadlines")
+			require.NoError(t, err)
+			broker, err := newBroker(wsql4.BeginnerFromStdSQL(db))
+			require.NoError(t, err)
+			publisher, err := outbox.OpenPublisher(t.Context(), db, broker, outbox.WithDelays())
+			require.NoError(t, err)
+			publisher.Start(t.Context(), nil)
+			defer func() { require.NoError(t, errors.Join(subscriber.Close(), publisher.Shutdown())) }()
+
+			for _, duration := range []time.Duration{-time.Minute, time.Second} {
+				ctx := delay.WithContext(t.Context(), delay.For(duration))
+				require.NoError(t, publisher.Publish("deadlines", message.NewMessageWithContext(ctx, duration.String(), []byte("{}"))))
+
+				got := await.Receive(t, deadlines)
+				got.Ack()
+				require.Equal(t, duration.String(), got.UUID)
+			}
+		})
+	}
+}
+
+func TestDelayedRequeuerKeepsItsBackoff(t *testing.T) {
+	t.Parallel()
+	db, _ := dbtest.PGX.Empty(t, 4)
+	broker := gochannel.NewGoChannel(gochannel.Config{Persistent: true}, nil)
+	publisher, err := outbox.OpenPublisher(t.Context(), db, broker, outbox.WithDelays())
+	require.NoError(t, err)
+	requeuer, err := wsql4.NewPostgreSQLDelayedRequeuer(wsql4.DelayedRequeuerConfig{
+		DB:           wsql4.BeginnerFromStdSQL(db),
+		Publisher:    publisher,
+		DelayOnError: &middleware.DelayOnError{InitialInterval: time.Second, MaxInterval: time.Hour, Multiplier: 2},
+	})
+	require.NoError(t, err)
+	intervals := make(chan string, 100)
+	router := message.NewDefaultRouter(nil)
+	router.AddMiddleware(requeuer.Middleware()...)
+	router.AddConsumerHandler("ship", "orders", broker, func(msg *message.Message) error {
+		intervals <- msg.Metadata.Get(delay.DelayedForKey)
+		return errors.New("the carrier is down")
+	})
+
+	ctx, stop := context.WithCancel(t.Context())
+	stopped := make(chan error)
+	go func() { stopped <- requeuer.Run(ctx) }()
+	go func() { stopped <- router.Run(ctx) }()
+	publisher.Start(ctx, router)
+	defer func() {
+		stop()
+		require.NoError(t, errors.Join(<-stopped, <-stopped, publisher.Shutdown()))
+	}()
+	await.Value(t, 1, func() int { return dbtest.SelectInt(t, db, "select count(to_regclass('watermill_requeue'))") })
+
+	require.NoError(t, broker.Publish("orders", message.NewMessage("1", []byte("{}"))))
+
+	for _, want := range []string{"", "1s", "2s"} {
+		require.Equal(t, want, await.Receive(t, intervals))
+	}
+}
+
+// The library recognizes these publishers by the names of their types, which no compiler checks.
+func TestOnlyAnIgnoredPendingDelayIsLogged(t *testing.T) {
+	t.Parallel()
+	db, _ := dbtest.PGX.Empty(t, 1)
+	plainSQL, err := wsql4.NewPublisher(wsql4.BeginnerFromStdSQL(db), wsql4.PublisherConfig{SchemaAdapter: wsql4.DefaultPostgreSQLSchema{}}, nil)
+	require.NoError(t, err)
+	delayedSQL, err := wsql4.NewDelayedPostgreSQLPublisher(wsql4.BeginnerFromStdSQL(db), wsql4.DelayedPostgreSQLPublisherConfig{})
+	require.NoError(t, err)
+
+	for publisher, lines := range map[message.Publisher]int{
+		&nats.Publisher{}:        1,
+		&jetstream.Publisher{}:   1,
+		&redisstream.Publisher{}: 1,
+		&gochannel.GoChannel{}:   1,
+		plainSQL:                 1,
+		delayedSQL:               0,
+	} {
+		var warning delays.Warning
+		log, msg := &logtest.Log{}, message.NewMessage("1", nil)
+
+		delay.Message(msg, delay.For(time.Nanosecond))
+		warning.Check(log.Logger(), delays.SupportOf(publisher), "deadlines", msg)
+		require.Empty(t, log.With("sent immediately"), "%T", publisher)
+
+		delay.Message(msg, delay.For(time.Hour))
+		warning.Check(log.Logger(), delays.SupportOf(publisher), "deadlines", msg)
+		require.Len(t, log.With("sent immediately"), lines, "%T", publisher)
+	}
+}

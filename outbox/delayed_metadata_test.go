@@ -1,0 +1,127 @@
+package outbox_test
+
+import (
+	"context"
+	"maps"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/components/delay"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+)
+
+func TestDelayMetadataReachesOnlyThoseWhoNeedIt(t *testing.T) {
+	t.Parallel()
+	for _, reader := range []string{"Nobody", "Broker", "DelayOnError"} {
+		t.Run(reader, func(t *testing.T) {
+			t.Parallel()
+			inBothOrders(t, func(t *testing.T, order outbox.Option) {
+				s, broker := setup(t), newBroker()
+				var destination message.Publisher = broker
+				if reader == "Broker" {
+					destination, _ = delay.NewPublisher(broker, delay.PublisherConfig{AllowNoDelay: true})
+				}
+				publisher := s.startJob(t, destination, order, outbox.WithDelays())
+				bare, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema), outbox.WithDelays())
+				require.NoError(t, err)
+
+				for _, duration := range []time.Duration{-time.Minute, 0, 2 * time.Second} {
+					build := func(ctx context.Context) *message.Message {
+						msg := label(ctx, "")
+						delay.Message(msg, delay.For(duration))
+						if reader == "DelayOnError" {
+							msg.Metadata.Set("handler_poisoned", "ship")
+						}
+						return msg
+					}
+
+					require.NoError(t, publisher.Publish("labels", build(t.Context())))
+					require.NoError(t, s.handle(t, func(ctx context.Context) error {
+						require.NoError(t, bare.Publish("labels", build(ctx)))
+						return publisher.Publish("labels", build(ctx))
+					}))
+
+					want := duration.String()
+					if reader == "Nobody" {
+						want = ""
+					}
+					for _, got := range broker.receive(t, 3) {
+						require.Equal(t, want, got.Metadata.Get(delay.DelayedForKey))
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestContextBeatsAnInheritedDelay(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	publisher := s.openPublisher(t, newBroker(), outbox.WithDelays())
+
+	for _, inherited := range []time.Duration{time.Hour, 100 * time.Hour} {
+		event := label(t.Context(), "")
+		delay.Message(event, delay.For(inherited))
+
+		require.NoError(t, s.routeEvent(t, event, publisher, func(msg *message.Message) ([]*message.Message, error) {
+			deadline := func(ctx context.Context, after time.Duration) *message.Message {
+				copied := reminder(ctx, after)
+				maps.Copy(copied.Metadata, msg.Metadata)
+				return copied
+			}
+			returned := []*message.Message{deadline(msg.Context(), 10*time.Hour), deadline(context.Background(), 10*time.Hour)}
+			published := deadline(msg.Context(), 10*time.Hour)
+
+			// A delay that the handler sets in the metadata still wins, even if it changes its event.
+			delay.Message(msg, delay.For(10*time.Hour))
+			return returned, publisher.Publish("deadlines", published, deadline(msg.Context(), time.Minute))
+		}, nil))
+	}
+
+	require.Equal(t, 8, s.count(t, "idempotency_outbox_delayed where due_at - now() between '9 hours' and '11 hours'"))
+}
+
+func TestRelayMayPassOnItsEventsDelay(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	publisher := s.openPublisher(t, newBroker(), outbox.WithDelays())
+
+	for _, inherited := range []time.Duration{-time.Hour, time.Hour} {
+		event := label(t.Context(), "")
+		delay.Message(event, delay.For(inherited))
+
+		require.NoError(t, s.routeEvent(t, event, publisher, func(msg *message.Message) ([]*message.Message, error) {
+			return nil, publisher.Publish("orders", msg.CopyWithContext())
+		}, nil))
+	}
+
+	require.Equal(t, 1, s.waiting(t))
+	require.Equal(t, 1, s.delayed(t))
+}
+
+func TestRejectedDelayedMessageIsNamedUntilItIsDeleted(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		s.exec(t, "alter table {table} alter payload type jsonb using null")
+		s.storeBurst(t, 50)
+		s.exec(t, "update {table}_delayed set envelope = 'not JSON' where id in (1, 27)")
+		publisher := s.startJob(t, broker, outbox.WithDelays())
+
+		pass(3 * outbox.LogAfter)
+		require.Len(t, broker.messages, 48)
+		require.Len(t, publisher.log.With("rejects some", "idempotency_outbox_delayed where id in (1,27)"), 1)
+
+		s.exec(t, `update {table}_delayed set envelope = '{"destination_topic": "burst"}' where id = 27`)
+		pass(3 * time.Second)
+		require.Len(t, broker.messages, 49)
+
+		s.exec(t, "delete from {table}_delayed where id in (1)")
+		pass(3 * time.Second)
+		require.Len(t, publisher.log.With("outbox goes on"), 1)
+	})
+}
