@@ -4,6 +4,9 @@ import (
 	"context"
 	"database/sql"
 	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -40,6 +43,23 @@ func TestSettings(t *testing.T) {
 			}})
 		})
 	}
+}
+
+// A program has only one version of a driver, so this test builds another program.
+func TestOldPQ(t *testing.T) {
+	t.Parallel()
+	folder := t.TempDir()
+	for name, more := range map[string]string{"go.mod": "\nreplace github.com/lib/pq => github.com/lib/pq v1.10.0\n", "go.sum": ""} {
+		text, err := os.ReadFile(filepath.Join("../..", name))
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(filepath.Join(folder, name), append(text, more...), 0o600))
+	}
+	test := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-mod=mod", "-modfile", filepath.Join(folder, "go.mod"), "./testdata/olddriver")
+	test.Env = append(os.Environ(), "GOWORK=off", "IDEMPOTENCY_POSTGRES_URL="+pgtest.URL(t))
+
+	out, err := test.CombinedOutput()
+
+	require.NoError(t, err, "%s", out)
 }
 
 // dialer is a [pq.Dialer].

@@ -25,6 +25,11 @@ type postgresError interface {
 	SQLState() string
 }
 
+// oldPQError is implemented by errors from lib/pq, which had no SQLState method before v1.10.6.
+type oldPQError interface {
+	Get(letter byte) string
+}
+
 // bunError is implemented by errors from bun's pgdriver.
 type bunError interface {
 	Field(letter byte) string
@@ -36,7 +41,7 @@ func PostgreSQLState(err error) string {
 	if errors.As(err, &pgErr) {
 		return pgErr.SQLState()
 	}
-	return bunField(err, fieldSQLState)
+	return protocolField(err, fieldSQLState)
 }
 
 // PostgreSQLRoutine returns the name of the function in PostgreSQL's source code that raised err,
@@ -48,7 +53,7 @@ func PostgreSQLRoutine(err error) string {
 			return routine.String()
 		}
 	}
-	return bunField(err, fieldRoutine)
+	return protocolField(err, fieldRoutine)
 }
 
 // ClosesAfter reports whether err makes the driver close an otherwise healthy connection. pgdriver
@@ -56,6 +61,15 @@ func PostgreSQLRoutine(err error) string {
 func ClosesAfter(err error) bool {
 	state := bunField(err, fieldSQLState)
 	return state == inFailedTransaction || state == queryCanceled
+}
+
+// protocolField returns a field of a lib/pq or pgdriver error, or "" for other errors.
+func protocolField(err error, letter byte) string {
+	var pqErr oldPQError
+	if errors.As(err, &pqErr) {
+		return pqErr.Get(letter)
+	}
+	return bunField(err, letter)
 }
 
 func bunField(err error, letter byte) string {
