@@ -1,8 +1,12 @@
 package drivers
 
 import (
+	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"reflect"
 	"strings"
 )
@@ -150,6 +154,29 @@ func IsDeadlock(err error) bool {
 // there, because the server takes a second to detect one.
 func IsPostgreSQLDeadlock(err error) bool {
 	return PostgreSQLState(err) == deadlockDetected
+}
+
+// IsConnectionError reports whether err is one of the ways in which a driver or database/sql says
+// that a connection broke or couldn't be made.
+func IsConnectionError(err error) bool {
+	// database/sql ends a transaction by itself when it gives up the connection.
+	sentinels := []error{io.EOF, io.ErrUnexpectedEOF, driver.ErrBadConn, sql.ErrConnDone, sql.ErrTxDone}
+	for _, sentinel := range sentinels {
+		if errors.Is(err, sentinel) {
+			return true
+		}
+	}
+
+	// Without importing their drivers, mysql.ErrInvalidConn and pgconn.ErrConnClosed can only be
+	// recognized by their text.
+	for _, cause := range causes(err) {
+		if text := cause.Error(); text == "invalid connection" || text == "conn closed" {
+			return true
+		}
+	}
+
+	var netErr net.Error
+	return errors.As(err, &netErr)
 }
 
 // causes returns err and every error that it wraps or joins, in the order that [errors.As] visits
