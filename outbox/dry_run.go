@@ -102,7 +102,9 @@ func (o *Outbox) dryRunOnPostgreSQL(ctx context.Context, checkPrivileges txCheck
 
 	return o.storeAndRollBack(ctx, sql.LevelReadCommitted, func(ctx context.Context, tx *sql.Tx) error {
 		if highestOffset > 0 {
-			o.checkSequence(ctx, tx, highestOffset)
+			if err := o.checkSequence(ctx, tx, highestOffset); err != nil {
+				return err
+			}
 		}
 		return checkPrivileges(ctx, tx)
 	})
@@ -136,11 +138,11 @@ func (o *Outbox) storeAndRollBack(ctx context.Context, isolation sql.IsolationLe
 
 // checkSequence logs an error if the message just stored in tx didn't raise the highest offset,
 // which means that the table's sequence has fallen behind its rows.
-func (o *Outbox) checkSequence(ctx context.Context, tx *sql.Tx, highestBefore int64) {
+func (o *Outbox) checkSequence(ctx context.Context, tx *sql.Tx, highestBefore int64) error {
 	highestAfter, err := o.dialect.lastOffset(ctx, tx)
 	if err != nil {
-		// The check is only a diagnostic, so the dry run continues without it.
-		return
+		// The error has aborted tx, so the next statement would fail without showing the cause.
+		return err
 	}
 
 	if highestAfter == highestBefore {
@@ -148,4 +150,5 @@ func (o *Outbox) checkSequence(ctx context.Context, tx *sql.Tx, highestBefore in
 			"raise it above the highest number with setval"
 		logs.To(o.logger).ErrorContext(ctx, text, "table", o.table, "highest_number", highestBefore)
 	}
+	return nil
 }

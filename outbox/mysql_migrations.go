@@ -54,7 +54,11 @@ func migrateMySQL(ctx context.Context, db *sql.DB, cfg config) error {
 		}
 	}
 
-	if err := m.convertSizeColumn(ctx, db); err != nil {
+	err = m.convertSizeColumn(ctx, db)
+	if errors.Is(err, tables.ErrUnavailable) {
+		return err
+	}
+	if err != nil {
 		const text = "idempotency: MySQL may refuse a dump of the outbox; " +
 			"run outbox.Migrate again, or execute the statement"
 		cfg.log().WarnContext(ctx, text, "statement", m.expand(mySQLConvertSizeColumn), "err", err)
@@ -72,15 +76,17 @@ func (m mySQL) convertSizeColumn(ctx context.Context, db *sql.DB) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	isGenerated, err := m.isSizeGenerated(ctx, db)
-	if err != nil || !isGenerated {
-		return err
-	}
+	return tables.TryOptional(ctx, db, func() error {
+		isGenerated, err := m.isSizeGenerated(ctx, db)
+		if err != nil || !isGenerated {
+			return err
+		}
 
-	if err := m.checkSmallEnoughToCopy(ctx, db); err != nil {
-		return err
-	}
-	return migrations.ExecuteOnMySQL(ctx, db, m.schema, m.expand(mySQLConvertSizeColumn))
+		if err := m.checkSmallEnoughToCopy(ctx, db); err != nil {
+			return err
+		}
+		return migrations.ExecuteOnMySQL(ctx, db, m.schema, m.expand(mySQLConvertSizeColumn))
+	})
 }
 
 func (m mySQL) isSizeGenerated(ctx context.Context, db *sql.DB) (bool, error) {

@@ -166,7 +166,7 @@ func asSetupError(ctx context.Context, err error) error {
 	if ctx.Err() != nil || sqlstate.Fault(err) == idempotency.FaultDatabase {
 		return err
 	}
-	return fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
+	return tables.AsSetupError(err)
 }
 
 func migrate(ctx context.Context, db *sql.DB, opts []Option) error {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
@@ -58,7 +59,9 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 	}
 
 	p := postgreSQL{table: schema + cfg.migrationSet.Table}
-	migrations.CheckCitus(ctx, db, cfg.log(), p.table)
+	if err := migrations.CheckCitus(ctx, db, cfg.log(), p.table); err != nil {
+		return nil, err
+	}
 
 	var cannotLease bool
 	err = db.QueryRowContext(ctx, pgInspectQuery, p.table).Scan(&p.database, &p.payloadType, &cannotLease)
@@ -66,7 +69,15 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 		return nil, err
 	}
 
-	p.bookmarks, err = openBookmarker(ctx, db, p.table)
+	err = tables.TryOptional(ctx, db, func() error {
+		p.bookmarks, err = openBookmarker(ctx, db, p.table)
+		return err
+	})
+
+	// A timeout means that the sequence is locked. If the lock lasted, the dry run would fail too.
+	if errors.Is(err, tables.ErrUnavailable) || sqlstate.IsTimeout(err) {
+		return nil, err
+	}
 	if err != nil && !errors.Is(err, errNoBookmarks) {
 		const text = "idempotency: outbox can't skip forwarded messages when it polls, so it will slow down during " +
 			"backups; fix the error and restart"

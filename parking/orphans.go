@@ -8,6 +8,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -88,6 +89,10 @@ func logOrphanedEvents(ctx context.Context, host *parked.Host) {
 	fields := watermill.LogFields{"subscriber": host.DefaultID}
 
 	hasEvents, err := hasParkedEvents(ctx, host.Store, host.DefaultID)
+	if !hasEvents && sqlstate.IsTemporary(err) {
+		// Nothing else looks for these events until the next restart.
+		hasEvents, err = hasParkedEvents(ctx, host.Store, host.DefaultID)
+	}
 	if err != nil {
 		// An unprotected handler doesn't need the table, so it starts anyway.
 		const line = "parking: cannot look for parked events of a handler that is left out"

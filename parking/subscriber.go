@@ -13,6 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/settings"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // subscriber adds parking to the broker's subscriber for one handler. It validates the setup, and
@@ -142,12 +143,9 @@ func (s *subscriber) startSubscription(ctx context.Context, b *backend, topic st
 }
 
 // setupError adds the subscriber's name to err, and makes sure that it wraps
-// [idempotency.ErrSetup].
+// [idempotency.ErrSetup] unless it's a temporary database failure.
 func (s *subscriber) setupError(err error) error {
-	if !errors.Is(err, idempotency.ErrSetup) {
-		err = fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
-	}
-	return fmt.Errorf("parking: subscriber %q: %w", s.name, err)
+	return fmt.Errorf("parking: subscriber %q: %w", s.name, tables.AsSetupError(err))
 }
 
 func (s *subscriber) nameIsSubscriberID() bool {

@@ -45,8 +45,13 @@ func FindVitess(ctx context.Context, db *sql.DB) (Vitess, bool, error) {
 		workload        string
 		acceptsSettings bool
 	)
-	row := db.QueryRowContext(ctx, "select @@transaction_mode, @@workload, @@enable_system_settings")
-	err := row.Scan(&transactionMode, &workload, &acceptsSettings)
+	err := TryOptional(ctx, db, func() error {
+		row := db.QueryRowContext(ctx, "select @@transaction_mode, @@workload, @@enable_system_settings")
+		return row.Scan(&transactionMode, &workload, &acceptsSettings)
+	})
+	if errors.Is(err, ErrUnavailable) {
+		return Vitess{}, false, err
+	}
 	if isQueryRejected(err) {
 		return Vitess{}, false, nil
 	}

@@ -3,6 +3,7 @@ package claims
 import (
 	"context"
 	"database/sql"
+	"errors"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
@@ -48,7 +49,13 @@ func (mySQL) readLevels(
 
 	// The search reads the whole server's catalog, so skip it unless the store has to guess levels.
 	if levels.NeedsConfiguredLevel() {
-		if err := findIndirectReaders(ctx, db, levels); err != nil {
+		err := tables.TryOptional(ctx, db, func() error {
+			return findIndirectReaders(ctx, db, levels)
+		})
+		if errors.Is(err, tables.ErrUnavailable) {
+			return nil, err
+		}
+		if err != nil {
 			// Without the catalog, the safe assumption is that routines do read.
 			levels.RoutinesRead = true
 		}

@@ -3,7 +3,6 @@ package claims
 import (
 	"context"
 	"database/sql"
-	"fmt"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
@@ -14,7 +13,7 @@ import (
 
 // DryRunReads checks the statement that reads an event's record, so that a broken setup is found at
 // startup. It uses EXPLAIN, which makes the database check columns, keys and privileges without
-// changing anything. Errors wrap [idempotency.ErrSetup].
+// changing anything. Errors wrap [idempotency.ErrSetup], unless they're temporary.
 func (t *Table) DryRunReads(ctx context.Context, conn tables.Conn) error {
 	var key idempotency.Key
 	return dryRun(ctx, conn, t.Record, key.SubscriberID, key.EventID)
@@ -49,7 +48,7 @@ func dryRun(ctx context.Context, conn tables.Conn, query string, args ...any) er
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
+		return tables.AsSetupError(err)
 	}
 	return nil
 }

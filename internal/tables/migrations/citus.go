@@ -3,33 +3,38 @@ package migrations
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"log/slog"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // CheckCitus logs a problem if Citus could commit an insert into the table separately from the
-// handler's writes on a worker node. The table name must include its quoted schema. The check never
-// prevents startup, because the handlers may not use any distributed tables.
+// handler's writes on a worker node. The table name must include its quoted schema. A problem never
+// prevents startup, because the handlers may not use any distributed tables. The only error is
+// [tables.ErrUnavailable].
 //
 // The fix, described in docs/guides/citus.md, is a trigger that makes each insert also write to a
 // table managed by Citus. One such write switches the whole transaction to two-phase commit. Since
 // every event's transaction begins with its claim, the store's other tables don't need to be
 // checked.
-func CheckCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table string) {
-	if state, ok := inspectCitus(ctx, db, log, table); ok {
+func CheckCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table string) error {
+	state, ok, err := inspectCitus(ctx, db, log, table)
+	if ok {
 		logCitusProblem(ctx, log, state, table)
 	}
+	return err
 }
 
 // RequireCitusTrigger is the stricter form of [CheckCitus] for a table of delayed messages. If Citus
 // is in use and the trigger is missing, it returns an error that wraps [idempotency.ErrSetup].
 func RequireCitusTrigger(ctx context.Context, db *sql.DB, log *slog.Logger, table string) error {
-	state, ok := inspectCitus(ctx, db, log, table)
+	state, ok, err := inspectCitus(ctx, db, log, table)
 	if !ok {
-		return nil
+		return err
 	}
 	if state.isInUse && !state.hasTrigger {
 		return fmt.Errorf("%w: WithDelays: Citus commits table %s apart from your rows, "+
@@ -42,20 +47,28 @@ func RequireCitusTrigger(ctx context.Context, db *sql.DB, log *slog.Logger, tabl
 }
 
 // inspectCitus returns false if Citus isn't installed or its catalog can't be read. It logs the
-// second case.
-func inspectCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table string) (citusState, bool) {
-	if !isCitusInstalled(ctx, db) {
-		return citusState{}, false
+// second case, unless the cause is an outage, which it returns.
+func inspectCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table string) (citusState, bool, error) {
+	isInstalled, err := isCitusInstalled(ctx, db)
+	if !isInstalled {
+		return citusState{}, false, err
 	}
 
-	state, err := readCitusState(ctx, db, table)
+	var state citusState
+	err = tables.TryOptional(ctx, db, func() error {
+		state, err = readCitusState(ctx, db, table)
+		return err
+	})
+	if errors.Is(err, tables.ErrUnavailable) {
+		return citusState{}, false, err
+	}
 	if err != nil {
 		log.ErrorContext(ctx,
 			"idempotency: cannot confirm that Citus commits this table with your rows; see docs/guides/citus.md",
 			"table", table, "err", err)
-		return citusState{}, false
+		return citusState{}, false, nil
 	}
-	return state, true
+	return state, true, nil
 }
 
 func logCitusProblem(ctx context.Context, log *slog.Logger, state citusState, table string) {
@@ -83,12 +96,17 @@ func logCitusProblem(ctx context.Context, log *slog.Logger, state citusState, ta
 	}
 }
 
-func isCitusInstalled(ctx context.Context, db *sql.DB) bool {
-	// An error here says nothing about Citus, and the rest of startup will report a broken
-	// connection.
+func isCitusInstalled(ctx context.Context, db *sql.DB) (bool, error) {
 	var isInstalled bool
-	_ = db.QueryRowContext(ctx, "select to_regclass('pg_dist_partition') is not null").Scan(&isInstalled)
-	return isInstalled
+	err := tables.TryOptional(ctx, db, func() error {
+		return db.QueryRowContext(ctx, "select to_regclass('pg_dist_partition') is not null").Scan(&isInstalled)
+	})
+	if errors.Is(err, tables.ErrUnavailable) {
+		return false, err
+	}
+
+	// A server that rejects the query isn't Citus.
+	return isInstalled, nil
 }
 
 // citusState describes how a Citus installation affects one table.

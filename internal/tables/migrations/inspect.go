@@ -69,7 +69,9 @@ func Inspect(
 	}
 
 	if isPostgreSQL(dialect) && !config.ForOperators {
-		CheckCitus(ctx, db, config.Log(), info.schemaPrefix+claimTable)
+		if err := CheckCitus(ctx, db, config.Log(), info.schemaPrefix+claimTable); err != nil {
+			return nil, 0, err
+		}
 		if err := pinSchema(ctx, db, config.Log(), config.Schema, claimTable, info.schemaPrefix); err != nil {
 			return nil, 0, err
 		}

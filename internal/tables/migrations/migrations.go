@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
+	"errors"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -27,7 +28,10 @@ func Migrate(ctx context.Context, dialect tables.Dialect, db *sql.DB, config tab
 	if err != nil {
 		return err
 	}
-	isNew := isNewStore(ctx, backend, db, set, schemaPrefix)
+	isNew, err := isNewStore(ctx, backend, db, set, schemaPrefix)
+	if err != nil {
+		return err
+	}
 
 	if err := set.Migrate(ctx, dialect, db, config); err != nil {
 		return err
@@ -59,7 +63,7 @@ func MigrateParking(ctx context.Context, t *tables.Tables) error {
 			return err
 		}
 		if isPostgreSQL(t.Dialect) {
-			restoreGateFunction(ctx, t, db)
+			return restoreGateFunction(ctx, t, db)
 		}
 		return nil
 	})
@@ -92,15 +96,21 @@ func (s Set) Version(ctx context.Context, t *tables.Tables, db *sql.DB) (int, er
 // isNewStore reports whether the schema has neither a recorded version nor any claims. The version
 // alone isn't enough, because tables restored from a dump can lose their version and keep their
 // claims.
-func isNewStore(ctx context.Context, backend backend, db *sql.DB, set Set, schemaPrefix string) bool {
-	version, err := backend.version(ctx, db, set, schemaPrefix)
+func isNewStore(ctx context.Context, backend backend, db *sql.DB, set Set, schemaPrefix string) (bool, error) {
+	version, err := set.tryVersion(ctx, backend, db, schemaPrefix)
+	if errors.Is(err, tables.ErrUnavailable) {
+		return false, err
+	}
 	if err != nil || version != 0 {
-		return false
+		return false, nil
 	}
 
 	// An error is expected here, since a new store has no table to query.
-	hasClaims, _ := hasAnyClaim(ctx, db, schemaPrefix)
-	return !hasClaims
+	hasClaims, err := hasAnyClaim(ctx, db, schemaPrefix)
+	if errors.Is(err, tables.ErrUnavailable) {
+		return false, err
+	}
+	return !hasClaims, nil
 }
 
 // migrateBestEffort applies the missing steps, and tolerates a failure as long as the tables are
@@ -108,7 +118,13 @@ func isNewStore(ctx context.Context, backend backend, db *sql.DB, set Set, schem
 func (s Set) migrateBestEffort(
 	ctx context.Context, backend backend, db *sql.DB, config tables.Config, steps []step,
 ) error {
-	schemaPrefix, err := backend.resolveSchema(ctx, db, s, config.Schema)
+	// Open tolerates a failure of parking's whole migration, so even this step can be optional.
+	var schemaPrefix string
+	err := tables.TryOptional(ctx, db, func() error {
+		var err error
+		schemaPrefix, err = backend.resolveSchema(ctx, db, s, config.Schema)
+		return err
+	})
 	if err != nil {
 		return err
 	}
@@ -123,7 +139,13 @@ func (s Set) migrateBestEffort(
 		defer cancel()
 	}
 
-	if err := backend.migrate(migrateCtx, db, s, config.Schema, steps); err != nil {
+	err = tables.TryOptional(migrateCtx, db, func() error {
+		return backend.migrate(migrateCtx, db, s, config.Schema, steps)
+	})
+	if errors.Is(err, tables.ErrUnavailable) {
+		return err
+	}
+	if err != nil {
 		if !s.isUsable(ctx, backend, db, schemaPrefix) {
 			return err
 		}
@@ -138,8 +160,19 @@ func (s Set) migrateBestEffort(
 func (s Set) isUsable(ctx context.Context, backend backend, db *sql.DB, schemaPrefix string) bool {
 	// The error can be ignored because the migration reads the version too, and reports any
 	// failure.
-	version, _ := backend.version(ctx, db, s, schemaPrefix)
+	version, _ := s.tryVersion(ctx, backend, db, schemaPrefix)
 	return version >= s.minVersion
+}
+
+// tryVersion reads the set's version for a caller that can do without it.
+func (s Set) tryVersion(ctx context.Context, backend backend, db *sql.DB, schemaPrefix string) (int, error) {
+	var version int
+	err := tables.TryOptional(ctx, db, func() error {
+		var err error
+		version, err = backend.version(ctx, db, s, schemaPrefix)
+		return err
+	})
+	return version, err
 }
 
 // waitBeforeRetry sleeps for [retryInterval]. If ctx is canceled, it returns early with the

@@ -87,7 +87,9 @@ func missingVersionError(ctx context.Context, dialect tables.Dialect, db *sql.DB
 // hasAnyClaim reports whether the claims table has at least one row. It returns an error if the
 // table doesn't exist.
 func hasAnyClaim(ctx context.Context, db *sql.DB, schemaPrefix string) (bool, error) {
-	err := db.QueryRowContext(ctx, "select 1 from "+schemaPrefix+claimTable+" limit 1").Scan(new(int))
+	err := tables.TryOptional(ctx, db, func() error {
+		return db.QueryRowContext(ctx, "select 1 from "+schemaPrefix+claimTable+" limit 1").Scan(new(int))
+	})
 	if errors.Is(err, sql.ErrNoRows) {
 		return false, nil
 	}
@@ -100,7 +102,12 @@ func hasAnyClaim(ctx context.Context, db *sql.DB, schemaPrefix string) (bool, er
 // describeOtherSchemas returns the first few of [OtherSchemas] as a comma-separated list.
 func describeOtherSchemas(ctx context.Context, dialect tables.Dialect, db *sql.DB, schemaPrefix string) string {
 	// The list is only a hint in another message, so a failure isn't worth reporting.
-	others, _ := OtherSchemas(ctx, dialect, db, schemaPrefix)
+	var others []string
+	_ = tables.TryOptional(ctx, db, func() error {
+		var err error
+		others, err = OtherSchemas(ctx, dialect, db, schemaPrefix)
+		return err
+	})
 	if len(others) > MaxNamedSchemas {
 		others = others[:MaxNamedSchemas]
 	}

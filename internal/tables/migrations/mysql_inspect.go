@@ -42,13 +42,17 @@ func (mySQL) inspect(ctx context.Context, db *sql.DB, schema string) (storeInfo,
 		return storeInfo{}, err
 	}
 
+	server, err := tables.ProbeMySQL(ctx, db, state.maxAllowedPacket)
+	if err != nil {
+		return storeInfo{}, err
+	}
+
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return storeInfo{}, err
 	}
 	defer func() { _ = conn.Close() }()
 
-	server := tables.ProbeMySQL(ctx, conn, state.maxAllowedPacket)
 	info := storeInfo{dialect: server, schemaPrefix: schemaPrefix, identity: state.identity}
 	if isVitess {
 		vitess.MySQL = server

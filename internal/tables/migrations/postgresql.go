@@ -61,9 +61,12 @@ func (p postgreSQL) migrate(ctx context.Context, db *sql.DB, set Set, schema str
 		}
 		if state.isUpToDate(latestVersion(steps)) {
 			// The migrating role is often the only one that's allowed to record the skipped
-			// schemas, so do it now. The error can be ignored because pinSchema tries again when
+			// schemas, so do it now. A refusal can be ignored because pinSchema tries again when
 			// the store opens, and logs any failure.
-			_ = choice.recordSkipped(ctx, db, state.schemaPrefix+set.Table)
+			err := choice.recordSkipped(ctx, db, state.schemaPrefix+set.Table)
+			if errors.Is(err, tables.ErrUnavailable) {
+				return err
+			}
 			return nil
 		}
 

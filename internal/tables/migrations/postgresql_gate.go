@@ -3,6 +3,7 @@ package migrations
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -13,27 +14,39 @@ import (
 const gateFunction = "idempotency_parked_gate"
 
 // restoreGateFunction recreates [gateFunction] if it's missing. A failure is only logged, because a
-// service that doesn't use parking works without the function.
-func restoreGateFunction(ctx context.Context, t *tables.Tables, db *sql.DB) {
+// service that doesn't use parking works without the function. Only an outage is returned.
+func restoreGateFunction(ctx context.Context, t *tables.Tables, db *sql.DB) error {
 	function := t.Schema + gateFunction
 
-	// The error can be ignored because package parking checks for the function again at startup.
+	// A refusal can be ignored because package parking checks for the function again at startup.
 	var isMissing bool
-	_ = db.QueryRowContext(ctx, "select to_regprocedure($1) is null", function+"(text, text)").Scan(&isMissing)
+	err := tables.TryOptional(ctx, db, func() error {
+		return db.QueryRowContext(ctx, "select to_regprocedure($1) is null", function+"(text, text)").Scan(&isMissing)
+	})
+	if errors.Is(err, tables.ErrUnavailable) {
+		return err
+	}
 	if !isMissing {
-		return
+		return nil
 	}
 
 	log := t.Log(ctx).With("function", function)
-	if err := createGateFunction(ctx, t, db); err != nil {
+	err = tables.TryOptional(ctx, db, func() error {
+		return createGateFunction(ctx, t, db)
+	})
+	if errors.Is(err, tables.ErrUnavailable) {
+		return err
+	}
+	if err != nil {
 		log.WarnContext(ctx,
 			"idempotency: the function of parking was not restored; "+
 				"if you use parking, run idempotency migrate as the owner of the tables",
 			"err", err)
-		return
+		return nil
 	}
 	log.WarnContext(ctx, "idempotency: restored the missing function of parking; "+
 		"keep your migration tool away from it, as docs/guides/orms.md shows")
+	return nil
 }
 
 // createGateFunction splits the parking steps at blank lines, and reruns only the paragraphs that

@@ -25,7 +25,12 @@ func (p postgreSQL) inspect(ctx context.Context, db *sql.DB, schema string) (sto
 	// Some hosting providers don't let users read the control file, so an error just leaves the
 	// identity empty.
 	var identity string
-	_ = db.QueryRowContext(ctx, identityQuery, state.schemaPrefix+claimTable).Scan(&identity)
+	err = tables.TryOptional(ctx, db, func() error {
+		return db.QueryRowContext(ctx, identityQuery, state.schemaPrefix+claimTable).Scan(&identity)
+	})
+	if errors.Is(err, tables.ErrUnavailable) {
+		return storeInfo{}, err
+	}
 
 	return storeInfo{dialect: tables.PostgreSQL{}, schemaPrefix: state.schemaPrefix, identity: identity}, nil
 }
@@ -68,7 +73,13 @@ func (p postgreSQL) inspectSet(ctx context.Context, db *sql.DB, schema string, s
 
 	if state.tableExists {
 		// A conditional policy may well be correct, so this check doesn't prevent startup.
-		if err := checkRowSecurity(ctx, db, state.schemaPrefix, set.Table); err != nil {
+		err := tables.TryOptional(ctx, db, func() error {
+			return checkRowSecurity(ctx, db, state.schemaPrefix, set.Table)
+		})
+		if errors.Is(err, tables.ErrUnavailable) {
+			return catalogState{}, err
+		}
+		if err != nil {
 			p.log.ErrorContext(ctx, "idempotency: cannot confirm that the role may use all rows", "err", err)
 		}
 	}

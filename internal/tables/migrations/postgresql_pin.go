@@ -3,11 +3,13 @@ package migrations
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"log/slog"
 	"strconv"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // pinSchema tries to ensure that later startups keep using the table, even if a missing schema
@@ -25,7 +27,11 @@ func pinSchema(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table,
 	qualifiedTable := schemaPrefix + table
 	log = log.With("table", qualifiedTable, "skipped", strings.Join(choice.skipped, ", "))
 
-	if err := choice.recordSkipped(ctx, db, qualifiedTable); err != nil {
+	err = choice.recordSkipped(ctx, db, qualifiedTable)
+	if errors.Is(err, tables.ErrUnavailable) {
+		return err
+	}
+	if err != nil {
 		msg := logs.RecordMistake(logs.MissingSchema,
 			"idempotency: a missing schema of the search path will hide the table once it exists; use WithSchema")
 		log.ErrorContext(ctx, msg, "err", err)
@@ -52,7 +58,11 @@ func (c schemaChoice) recordSkipped(ctx context.Context, db *sql.DB, qualifiedTa
 	if markers.Len() == 0 {
 		return nil
 	}
-	return appendColumnComment(ctx, db, qualifiedTable, markers.String())
+
+	// If the response to a commit is lost, the markers are added twice, which does no harm.
+	return tables.TryOptional(ctx, db, func() error {
+		return appendColumnComment(ctx, db, qualifiedTable, markers.String())
+	})
 }
 
 func (e pathEntry) hasSkipMarker(schema string) bool {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
@@ -32,7 +31,7 @@ func (t *Table) Migrate(ctx context.Context) error {
 
 // MigrateIfAllowed is like [Table.Migrate], but for a service that might not use parking. Such a
 // service has to be able to start without the tables, so a failure is only logged, unless the store
-// requires the latest tables.
+// requires the latest tables or the database is unavailable.
 func (t *Table) MigrateIfAllowed(ctx context.Context) error {
 	if t.tables.Sharding != nil {
 		return nil
@@ -42,7 +41,7 @@ func (t *Table) MigrateIfAllowed(ctx context.Context) error {
 	if err == nil {
 		return nil
 	}
-	if t.tables.RequireLatest {
+	if t.tables.RequireLatest || errors.Is(err, tables.ErrUnavailable) {
 		return tables.WrapError("create or update the tables of parking", err)
 	}
 
@@ -109,5 +108,5 @@ func wrapSetupError(err error) error {
 		err = fmt.Errorf("the function of parking is missing; "+
 			"run parking.Migrate or idempotency migrate as the owner of the tables: %w", err)
 	}
-	return fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
+	return tables.AsSetupError(err)
 }

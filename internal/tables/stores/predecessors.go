@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
@@ -17,6 +18,21 @@ const allDatabases = ""
 // recent claims for the topic, and the other schemas with claims for the same subscriber ID. On
 // error, it also returns whatever it found.
 func FindPredecessors(
+	ctx context.Context,
+	store Source,
+	subscriberID, topic string,
+) (ids, schemas []string, err error) {
+	ids, schemas, err = searchPredecessors(ctx, store, subscriberID, topic)
+
+	// There's no later chance, because the subscriber's first claim hides that it had none.
+	hasFoundAny := len(ids) > 0 || len(schemas) > 0
+	if !hasFoundAny && sqlstate.IsTemporary(err) {
+		return searchPredecessors(ctx, store, subscriberID, topic)
+	}
+	return ids, schemas, err
+}
+
+func searchPredecessors(
 	ctx context.Context,
 	store Source,
 	subscriberID, topic string,
