@@ -10,10 +10,15 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
 // locationCheckTimeout limits the background check that checkLocation starts.
 const locationCheckTimeout = time.Minute
+
+// locationRetryInterval is how long that check waits after a temporary database failure.
+const locationRetryInterval = time.Second
 
 // location identifies a database, so that outbox tables with the same name can be told apart.
 //
@@ -58,6 +63,21 @@ func (o *Outbox) logIfUnknownLocation(ctx context.Context, loc location, logger 
 	defer cancel()
 
 	isKnown, err := o.isKnownLocation(ctx, loc)
+
+	// A restart or failover changes the location and also breaks the pool's connections, so a failed
+	// refresh is no evidence of a mistake.
+	for sqlstate.IsTemporary(err) {
+		wait.Sleep(ctx, locationRetryInterval)
+		if ctx.Err() != nil {
+			const text = "idempotency: outbox can't check which database its messages were stored in; " +
+				"it will try again with the next message"
+			o.checkedLocations.Delete(loc)
+			logs.To(logger).WarnContext(ctx, text,
+				"table", o.table, "database", loc.database, "server", loc.server, "err", err)
+			return
+		}
+		isKnown, err = o.isKnownLocation(ctx, loc)
+	}
 	if isKnown {
 		return
 	}
