@@ -45,11 +45,6 @@ func IsPoll(ctx context.Context) bool {
 	return ctx.Value(pollKey{}) != nil
 }
 
-// WasShared reports whether the poll has reached one of the library's databases.
-func (p *Poll) WasShared() bool {
-	return p.wasShared.Load()
-}
-
 // Delay returns how long to wait before the next poll, for a job that needs current results.
 //
 // Polls that share a query meet at the start of the next round, so that none gets an old result.

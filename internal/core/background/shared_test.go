@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/background"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 func TestShared(t *testing.T) {
@@ -69,4 +70,30 @@ func TestShared(t *testing.T) {
 		<-time.After(time.Minute)
 		require.Positive(t, poll.Delay())
 	})
+}
+
+func TestHedge(t *testing.T) {
+	t.Parallel()
+	taking := func(duration time.Duration, value string, err error) background.Try[string] {
+		return func(ctx context.Context) (string, error) {
+			if !wait.Sleep(ctx, duration) {
+				return "", ctx.Err()
+			}
+			return value, err
+		}
+	}
+
+	for name, tries := range map[string][2]background.Try[string]{
+		"DeadConnection":   {taking(time.Hour, "late", nil), taking(time.Second, "wanted", nil)},
+		"BrokenConnection": {taking(time.Second, "", errDown), taking(time.Second, "wanted", nil)},
+		"BusyPool":         {taking(time.Minute, "wanted", nil), taking(time.Minute, "late", nil)},
+		"SecondTryFails":   {taking(time.Minute, "wanted", nil), taking(time.Second, "", errDown)},
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			got, err := background.Hedge(t.Context(), tries[0], tries[1])
+
+			require.NoError(t, err)
+			require.Equal(t, "wanted", got)
+		})
+	}
 }

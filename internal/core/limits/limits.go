@@ -97,6 +97,10 @@ const (
 	// limit.
 	CleanupTimeout = 10 * time.Second
 
+	// FirstProbeTimeout is how long a rollback waits for a lost session that could still commit the
+	// claim. It's short because a shutdown can't interrupt a rollback, unlike the later tries.
+	FirstProbeTimeout = time.Second
+
 	// BackgroundTimeout limits work that no message is waiting for. If a deletion times out, the
 	// next one picks up where it left off.
 	BackgroundTimeout = 10 * time.Minute
@@ -349,11 +353,14 @@ const (
 	// enough that an operator won't wonder whether the command worked.
 	PauseInterval = 2 * time.Second
 
-	// StallTimeout is how long a statement about a pause can take before it's canceled and sent
-	// again, and StallGrace is how long the driver then has to return. Together they're shorter
-	// than [PauseInterval], so that a dead connection doesn't use up [PauseIdleTime].
+	// HedgeDelay is how long a statement about a pause can take before it's also sent on another
+	// connection. It's shorter than [PauseInterval], so a dead connection can't use up
+	// [PauseIdleTime].
+	HedgeDelay = 1750 * time.Millisecond
+
+	// StallTimeout limits the first query of a shared poll. It's shorter than [HedgeDelay], so that
+	// the poll still uses only one connection while the whole database stalls.
 	StallTimeout = 1500 * time.Millisecond
-	StallGrace   = 250 * time.Millisecond
 
 	// PauseIdleTime is how long a paused handler must be inactive before it's considered stopped.
 	// Every instance polls twice in that time.

@@ -10,6 +10,7 @@ import (
 	"crypto/rand"
 	"strings"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
@@ -63,10 +64,14 @@ func newHeartbeatKey(subscriberID string) event.Key {
 
 // queryPaused asks the store whether a subscriber ID is paused.
 func queryPaused(ctx context.Context, store Store, subscriberID string) (bool, error) {
+	has := func(ctx context.Context) (bool, error) {
+		return store.Has(ctx, Key(subscriberID))
+	}
+
 	var isPaused bool
 	err := callStore(ctx, func(ctx context.Context) error {
 		var err error
-		isPaused, err = store.Has(ctx, Key(subscriberID))
+		isPaused, err = background.Hedge(ctx, has, has)
 		return err
 	})
 	return isPaused, err

@@ -15,13 +15,12 @@ import (
 func (s *Switch) poll(ctx context.Context) {
 	var beat heartbeat
 	wasBlocked := false
-	store := s.store
 
 	// A handler that was paused a moment ago must not start on the strength of an earlier query.
 	poll := background.NewFreshPoll(limits.PauseInterval)
 
 	for ctx.Err() == nil {
-		err := s.refreshState(ctx, store, poll)
+		err := s.refreshState(ctx, poll)
 		if err == nil {
 			beat = s.renewHeartbeat(ctx, beat)
 		}
@@ -35,31 +34,14 @@ func (s *Switch) poll(ctx context.Context) {
 		}
 		wasBlocked = isBlocked
 
-		// A shared query gets past a dead connection by itself, once for all handlers.
-		store = s.store
-		if !poll.WasShared() {
-			store = retryingStore{Store: s.store}
-		}
-
 		wait.Sleep(ctx, poll.Delay())
 		poll = background.NewPoll(limits.PauseInterval)
 	}
 }
 
-// retryingStore is a [Store] whose polls get past a dead connection.
-type retryingStore struct {
-	Store
-}
-
-func (r retryingStore) Has(ctx context.Context, key event.Key) (bool, error) {
-	return background.TryTwice(ctx, func(ctx context.Context) (bool, error) {
-		return r.Store.Has(ctx, key)
-	})
-}
-
 // refreshState sets the switch to the stored state. If the query fails, the switch stays as it is.
-func (s *Switch) refreshState(ctx context.Context, store Store, poll *background.Poll) error {
-	isPaused, err := queryPaused(background.WithPoll(ctx, poll), store, s.subscriberID)
+func (s *Switch) refreshState(ctx context.Context, poll *background.Poll) error {
+	isPaused, err := queryPaused(background.WithPoll(ctx, poll), s.store, s.subscriberID)
 	if err != nil {
 		return err
 	}
@@ -79,14 +61,9 @@ func (s *Switch) refreshState(ctx context.Context, store Store, poll *background
 	return nil
 }
 
-// heartbeat is the row that one poll leaves for the next to delete.
-type heartbeat struct {
-	key event.Key
-
-	// mayExist is true once we've tried to save the row, since a write can succeed despite an
-	// error.
-	mayExist bool
-}
+// heartbeat lists the rows that one poll may have left for the next to delete. A write can succeed
+// despite an error.
+type heartbeat []event.Key
 
 // renewHeartbeat writes a new heartbeat if the handler is paused but still running events, and
 // deletes the previous one. It returns the new heartbeat even after an error, so that the next poll
@@ -98,8 +75,11 @@ type heartbeat struct {
 func (s *Switch) renewHeartbeat(ctx context.Context, previous heartbeat) heartbeat {
 	var next heartbeat
 	if s.IsPaused() && s.running.Load() > 0 {
-		err := callStore(ctx, func(ctx context.Context) (err error) {
-			next, err = background.TryTwice(ctx, s.saveHeartbeat)
+		// The second try needs its own key, since a dead connection may keep the first one locked.
+		next = heartbeat{newHeartbeatKey(s.subscriberID), newHeartbeatKey(s.subscriberID)}
+
+		err := callStore(ctx, func(ctx context.Context) error {
+			_, err := background.Hedge(ctx, s.saver(next[0]), s.saver(next[1]))
 			return err
 		})
 		if err != nil {
@@ -109,24 +89,26 @@ func (s *Switch) renewHeartbeat(ctx context.Context, previous heartbeat) heartbe
 	}
 
 	// A deletion that hangs must not hold up the next heartbeat.
-	if previous.mayExist {
+	if previous != nil {
 		go s.deleteHeartbeat(ctx, previous)
 	}
 	return next
 }
 
-// saveHeartbeat uses a new key each time, since a dead connection may keep an earlier one locked.
-func (s *Switch) saveHeartbeat(ctx context.Context) (heartbeat, error) {
-	beat := heartbeat{key: newHeartbeatKey(s.subscriberID), mayExist: true}
-	return beat, s.store.Save(ctx, beat.key)
+func (s *Switch) saver(key event.Key) background.Try[struct{}] {
+	return func(ctx context.Context) (struct{}, error) {
+		return struct{}{}, s.store.Save(ctx, key)
+	}
 }
 
 func (s *Switch) deleteHeartbeat(ctx context.Context, beat heartbeat) {
-	err := callStore(ctx, func(ctx context.Context) error {
-		return s.store.Delete(ctx, beat.key)
-	})
-	if err != nil {
-		s.logHeartbeatFailure(ctx, err)
+	for _, key := range beat {
+		err := callStore(ctx, func(ctx context.Context) error {
+			return s.store.Delete(ctx, key)
+		})
+		if err != nil {
+			s.logHeartbeatFailure(ctx, err)
+		}
 	}
 }
 

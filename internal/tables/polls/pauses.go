@@ -5,10 +5,12 @@ import (
 	"database/sql"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/background"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
@@ -24,7 +26,9 @@ func (r *Reader) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.
 
 	r.watch(key)
 	all, err := r.pauses.Get(ctx, struct{}{}, func() (pauses, error) {
-		return background.TryTwice(ctx, r.readPauses)
+		quick := func(ctx context.Context) (pauses, error) { return r.readPauses(ctx, limits.StallTimeout) }
+		patient := func(ctx context.Context) (pauses, error) { return r.readPauses(ctx, limits.CleanupTimeout) }
+		return background.Hedge(ctx, quick, patient)
 	})
 	if err != nil {
 		return nil, tables.WrapError("look for paused handlers", err)
@@ -51,7 +55,8 @@ func (r *Reader) watch(key idempotency.Key) {
 	r.watched[key] = nil
 }
 
-func (r *Reader) readPauses(ctx context.Context) (pauses, error) {
+// readPauses reads the watched pauses. The timeout doesn't include the wait for a connection.
+func (r *Reader) readPauses(ctx context.Context, timeout time.Duration) (pauses, error) {
 	r.mu.Lock()
 	all := maps.Clone(r.watched)
 	r.mu.Unlock()
@@ -78,6 +83,11 @@ func (r *Reader) readPauses(ctx context.Context) (pauses, error) {
 		return nil
 	}
 
-	err = r.tables.Read(ctx, r.Statements.pauses, args, tables.EachRow(scan))
+	err = r.tables.WithConn(ctx, nil, func(conn *sql.Conn) error {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+
+		return r.tables.On(conn).Read(ctx, r.Statements.pauses, args, tables.EachRow(scan))
+	})
 	return all, err
 }
