@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
@@ -124,5 +125,20 @@ func TestOnlyAnIgnoredPendingDelayIsLogged(t *testing.T) {
 		delay.Message(msg, delay.For(time.Hour))
 		warning.Check(log.Logger(), delays.SupportOf(publisher), "deadlines", msg)
 		require.Len(t, log.With("sent immediately"), lines, "%T", publisher)
+	}
+}
+
+func TestDelayPublisherNeedsMetadataOnlyIfItWouldActWithout(t *testing.T) {
+	t.Parallel()
+	generator := func(delay.DefaultDelayGeneratorParams) (delay.Delay, error) { return delay.For(time.Hour), nil }
+
+	for config, want := range map[*delay.PublisherConfig]bool{
+		{}:                   true,
+		{AllowNoDelay: true}: false,
+		{AllowNoDelay: true, DefaultDelayGenerator: generator}: true,
+	} {
+		publisher, err := delay.NewPublisher(&nats.Publisher{}, *config)
+		require.NoError(t, err)
+		require.Equal(t, want, compat.ReadsDelays(publisher))
 	}
 }

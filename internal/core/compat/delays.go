@@ -30,8 +30,12 @@ func IgnoresDelays(pub message.Publisher) bool {
 // message that has no delay metadata. That's true of a delay.NewPublisher, and of the queue tables
 // that watermill-sql's delayed subscribers read.
 func ReadsDelays(pub message.Publisher) bool {
-	if _, ok := PublisherField(pub, reflect.TypeFor[delay.PublisherConfig]()); ok {
-		return true
+	if field, ok := PublisherField(pub, reflect.TypeFor[delay.PublisherConfig]()); ok {
+		settings := config{value: field}
+		generator := settings.lookup("DefaultDelayGenerator")
+		passesThrough := fieldEquals(settings, "AllowNoDelay", true) && generator.IsValid() && generator.IsZero()
+
+		return !passesThrough || !IgnoresDelays(pub)
 	}
 
 	return reaches(pub, func(v reflect.Value) bool {
