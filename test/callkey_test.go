@@ -1,6 +1,7 @@
 package idempotency_test
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -14,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // deliverKeys delivers an event whose handler makes a call for each key, with the key in its request.
@@ -87,10 +89,39 @@ func TestChangingKeyAcrossDeliveries(t *testing.T) {
 		s.answer = func(context.Context, int) error { return errTimeout }
 
 		for range 10 {
-			require.Error(t, s.deliverKeys(order("1"), randomKey, nil))
+			msg := order("1")
+			require.Error(t, s.deliverKeys(msg, randomKey, nil))
+			msg.Ack()
 		}
 
 		require.Len(t, s.charges, 3)
+	})
+
+	inBubble(t, "IsCaughtIfItRepeatsByChance", func(t *testing.T) {
+		s, random := openShop(t), mathrand.New(mathrand.NewPCG(1, 2))
+		keys := func() []string { return []string{fmt.Sprint(random.IntN(10_000))} }
+		require.ErrorContains(t, s.deliverKeys(order("1"), keys, nil), "a new operation key")
+		calls := len(s.charges)
+
+		require.Error(t, s.deliverKeys(order("1"), keys, nil))
+
+		require.Len(t, s.charges, calls)
+	})
+
+	inBubble(t, "IsCaughtWhileTheEventIsParkedForAnOutage", func(t *testing.T) {
+		s, r := openShop(t), newRouter(t)
+		s.Install(r.Router)
+		r.AddConsumerHandler("pay", "orders", parking.Wrap(r.channel), func(msg *message.Message) error {
+			key := time.Now().Format(time.TimeOnly)
+			_, err := s.capture.Once(msg.Context(), key, payment{key})
+			return cmp.Or(err, idempotency.Unavailable(errPaper))
+		})
+		r.start(t)
+
+		r.publish(t, "orders", order("1"))
+		wait(10 * time.Minute)
+
+		require.Len(t, s.charges, 4)
 	})
 
 	inBubble(t, "MayBeDeliberateForADeadLetter", func(t *testing.T) {

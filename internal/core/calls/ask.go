@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
 // ErrPending ends a run of the handler that has asked for a new call.
@@ -64,12 +65,23 @@ func (c *Calls) lookUpOrSchedule(call *Pending, rollbackCause error) ([]byte, er
 // CheckAllUsed returns an error if a call was made but the run that is about to commit didn't ask
 // for it.
 func (c *Calls) CheckAllUsed() error {
+	var unused []ID
 	for id, made := range c.made {
 		if made.lastAskedRun != c.run {
-			return fault.WithCallID(id, errUnusedResponse)
+			unused = append(unused, id)
 		}
 	}
-	return nil
+	if len(unused) == 0 {
+		return nil
+	}
+
+	// A random key from a small range looks like many calls in random order, until it happens to
+	// repeat one that was made.
+	err := fault.WithCallID(unused[0], errUnusedResponse)
+	if len(unused) >= limits.MaxUnprovenCalls {
+		return errors.Join(err, c.series.fail())
+	}
+	return err
 }
 
 // joinSeries finds the event's series when the delivery first needs it.

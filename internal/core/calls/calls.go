@@ -107,6 +107,13 @@ func (c *Calls) EndProcessed() {
 	}
 }
 
+// EndFailed must be called if the event has failed with an ordinary error from its handler.
+func (c *Calls) EndFailed() {
+	if c.series != nil {
+		c.unfinished.recordHandlerFailure(c.key)
+	}
+}
+
 // HasPending reports whether a call has to be made, or its response saved, before the handler runs
 // again.
 func (c *Calls) HasPending() bool {

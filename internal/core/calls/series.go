@@ -10,7 +10,8 @@ import (
 )
 
 var errChangingKey = fault.Refusal(fault.ChangingKeyText +
-	"; take the operation key from the message, not from a new row's ID, the time or a random value")
+	"; take the operation key from the message, not from a new row's ID, the time or a random value, " +
+	"and make several calls in a fixed order")
 
 // series follows the calls of one event, and stops a handler whose operation key keeps changing.
 // It's safe for concurrent use, because deliveries of one event can overlap.
@@ -103,9 +104,7 @@ func (s *series) admit(id ID, lookalikes []ID) (bool, error) {
 	s.fruitlessRuns++
 	s.rerunsLeft--
 	if s.rerunsLeft <= 0 {
-		suspects := slices.Concat(s.dropped, []ID{s.latest})
-		s.err = fmt.Errorf("%w; check the calls that it has already made, including %q", errChangingKey, suspects)
-		s.firstAsked = make(map[ID]int)
+		s.failLocked()
 	}
 	return false, s.err
 }
@@ -128,8 +127,17 @@ func (s *series) recordMade(id ID) {
 	s.rerunsLeft += limits.SuspectRunsPerCall
 }
 
-// reopen lets a failed series continue if the handler's key turns out to be stable now. The calls
-// that were made without proof still count. reopen does nothing unless the series has failed.
+// fail refuses all new calls, and returns the error that says why.
+func (s *series) fail() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.failLocked()
+	return s.err
+}
+
+// reopen gives a failed series new reruns, but only the unproven calls that it had left. It does
+// nothing unless the series has failed.
 func (s *series) reopen() (hadFailed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -142,6 +150,12 @@ func (s *series) reopen() (hadFailed bool) {
 	s.fruitlessRuns = 0
 	s.rerunsLeft = limits.MaxSuspectRuns
 	return true
+}
+
+func (s *series) failLocked() {
+	suspects := slices.Concat(s.dropped, []ID{s.latest})
+	s.err = fmt.Errorf("%w; check the calls that it has already made, including %q", errChangingKey, suspects)
+	s.firstAsked = make(map[ID]int)
 }
 
 func (s *series) isPlausibleLocked(id ID, lookalikes []ID) bool {

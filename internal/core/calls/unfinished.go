@@ -21,6 +21,9 @@ type unfinishedEvent struct {
 	// acked belongs to the latest delivery's message. It's closed if the event has been parked or
 	// dead-lettered.
 	acked <-chan struct{}
+
+	// hasHandlerFailed is set if that delivery ended with an ordinary error from the handler.
+	hasHandlerFailed bool
 }
 
 // join returns the series for a new delivery of an event.
@@ -45,19 +48,35 @@ func (u *unfinishedEvents) forget(key event.Key) {
 	delete(u.events, key)
 }
 
+func (u *unfinishedEvents) recordHandlerFailure(key event.Key) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+
+	if e, ok := u.events[key]; ok {
+		e.hasHandlerFailed = true
+		u.events[key] = e
+	}
+}
+
 func (e unfinishedEvent) nextSeries(isParkedRetry bool) *series {
-	// Parking limits its own retries, and leaves an event with a changing key to an operator.
-	if e.series == nil || isParkedRetry {
+	if e.series == nil {
 		return newSeries()
 	}
-	if !wait.IsClosed(e.acked) {
+
+	isRedelivery := !isParkedRetry && !wait.IsClosed(e.acked)
+	if isRedelivery {
 		return e.series
 	}
 
-	// A dead letter may get a new key on purpose, for example to charge a declined card again. But
-	// if it failed because of its key, a requeuer must not keep the calls going.
-	if hadFailed := e.series.reopen(); hadFailed {
-		return e.series
+	// A later retry may have a new key on purpose, for example to charge a declined card again.
+	if e.hasHandlerFailed {
+		return newSeries()
 	}
-	return newSeries()
+
+	// Only an operator retries a parked event whose key has failed it. A dead letter may come from a
+	// requeuer, which must not keep the calls going.
+	if hadFailed := e.series.reopen(); hadFailed && isParkedRetry {
+		return newSeries()
+	}
+	return e.series
 }

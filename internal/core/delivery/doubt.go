@@ -1,11 +1,14 @@
 package delivery
 
 import (
+	"context"
 	"errors"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/calls"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // heldFailure is a failed attempt that can't be acted on until its doubt is settled.
@@ -19,7 +22,7 @@ type heldFailure struct {
 
 // holdInDoubt makes the event wait for the database, whatever the attempt's own result was.
 func (d *delivery) holdInDoubt(doubt *transaction.Doubt, result attemptResult) attemptResult {
-	d.runner.Doubts.Add(d.claim.Key, doubt)
+	d.runner.Doubts.Add(d.claim.Key, doubt, nil)
 	d.held = heldFailure{doubt: doubt}
 
 	// Other failures have to count, or an event that always leaves a doubt would be retried forever.
@@ -61,11 +64,34 @@ func (d *delivery) isKnownHalfDone() bool {
 	return d.held.doubt != nil && d.held.doubt.HalfDoneErr() != nil
 }
 
+// settleDespiteRecall keeps trying to delete the claim after the broker has taken the message back,
+// just as a running handler gets to finish. Without Install, a recall could be a shutdown.
+func (d *delivery) settleDespiteRecall() {
+	isInstalled := d.arrival.Closing != nil
+	if !isInstalled || !d.IsRecalled() {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.Ctx), d.runner.Policy.MaxHold)
+	defer cancel()
+
+	for ctx.Err() == nil && !wait.ClosesWithin(d.arrival.Closing, limits.NoticeableWait) {
+		if d.held.doubt.Settle(ctx) == nil {
+			return
+		}
+	}
+}
+
 // endDoubt returns the result of the attempt that was in doubt.
 func (d *delivery) endDoubt() attemptResult {
 	held := d.held
 	d.held = heldFailure{}
-	d.runner.Doubts.Remove(d.claim.Key, held.doubt)
+
+	if held.doubt.Err() == nil {
+		d.runner.Doubts.Remove(d.claim.Key, held.doubt)
+	} else {
+		d.runner.Doubts.Add(d.claim.Key, held.doubt, d.arrival.Msg.Acked())
+	}
 
 	if err := held.doubt.HalfDoneErr(); err != nil {
 		return failed(fault.Handler, err)

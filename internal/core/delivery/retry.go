@@ -47,8 +47,9 @@ func (d *delivery) handleFailure(kind fault.Kind, cause error) (shouldRetry bool
 		return true, nil
 	}
 
-	// There's no time left to delete the claim, and a redelivery could be skipped as a duplicate.
+	// A half-done event has to fail, or another process would skip its redelivery or repeat its writes.
 	if d.isKnownHalfDone() {
+		d.settleDespiteRecall()
 		halfDone := d.endDoubt()
 		return d.handleFailure(halfDone.kind, halfDone.err)
 	}
@@ -144,6 +145,10 @@ func (d *delivery) routeFailure(step retry.Step, cause error) (shouldRetry bool,
 	// client that the command was refused. A later retry must not execute the command after all.
 	if fault.IsHiddenRefusal(cause) {
 		cause = fault.Permanent(cause)
+	}
+
+	if step.Fault == fault.Handler {
+		d.calls.EndFailed()
 	}
 
 	switch step.Action { //nolint:exhaustive // The default is Nack.

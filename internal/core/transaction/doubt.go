@@ -8,6 +8,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // Doubt is a failed transaction whose claim may still exist, because the handler may have run COMMIT
@@ -37,7 +38,10 @@ func (d *Doubt) Settle(ctx context.Context) error {
 	if d.Err() == nil {
 		return nil
 	}
-	rollbackErr := Rollback(ctx, d.tx)
+
+	ctx, cancel := context.WithTimeout(ctx, limits.CleanupTimeout)
+	defer cancel()
+	rollbackErr := d.tx.Rollback(ctx)
 
 	d.mu.Lock()
 	d.rollbackErr = rollbackErr
@@ -70,19 +74,25 @@ func (d *Doubt) HalfDoneErr() error {
 // broker's ack deadline. The zero value is ready to use, and it's safe for concurrent use.
 type Doubts struct {
 	mu     sync.Mutex // guards events
-	events map[event.Key]*Doubt
+	events map[event.Key]doubtfulEvent
 }
 
-// Add records the doubt about an event.
-func (d *Doubts) Add(key event.Key, doubt *Doubt) {
+type doubtfulEvent struct {
+	doubt *Doubt
+	acked <-chan struct{}
+}
+
+// Add records the doubt about an event. It lapses when acked is closed, since a parked or
+// dead-lettered event is in an operator's hands. acked may be nil.
+func (d *Doubts) Add(key event.Key, doubt *Doubt, acked <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
 	// Starting over when the map is full keeps its memory bounded.
 	if d.events == nil || len(d.events) >= limits.MaxRedelivered {
-		d.events = make(map[event.Key]*Doubt)
+		d.events = make(map[event.Key]doubtfulEvent)
 	}
-	d.events[key] = doubt
+	d.events[key] = doubtfulEvent{doubt: doubt, acked: acked}
 }
 
 // Find returns the doubt about an event, or nil if there is none.
@@ -90,7 +100,11 @@ func (d *Doubts) Find(key event.Key) *Doubt {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	return d.events[key]
+	e := d.events[key]
+	if wait.IsClosed(e.acked) {
+		return nil
+	}
+	return e.doubt
 }
 
 // Remove forgets doubt, unless another delivery of the event has replaced it.
@@ -98,7 +112,7 @@ func (d *Doubts) Remove(key event.Key, doubt *Doubt) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	if d.events[key] == doubt {
+	if d.events[key].doubt == doubt {
 		delete(d.events, key)
 	}
 }

@@ -76,6 +76,9 @@ type EventTx struct {
 	// mayBeIncomplete is set if such a handler returned nil although a statement had failed.
 	mayBeIncomplete bool
 
+	// hasProbed is set once [EventTx.Withdraw] has waited for a lost session.
+	hasProbed bool
+
 	// committedClaims lists the claims that [EventTx.Withdraw] has found and has yet to delete.
 	committedClaims []idempotency.Key
 

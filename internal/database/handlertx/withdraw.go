@@ -6,6 +6,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
@@ -60,6 +61,14 @@ func (e *EventTx) findCommittedClaims(ctx context.Context, store ClaimStore) err
 func (e *EventTx) readFinalClaim(ctx context.Context, store ClaimStore) (*idempotency.Record, error) {
 	if !e.isLost {
 		return store.Lookup(ctx, e.key)
+	}
+
+	if !e.hasProbed {
+		e.hasProbed = true
+
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, limits.FirstProbeTimeout)
+		defer cancel()
 	}
 
 	// The server may still be running the statement that commits. A lookup would miss the claim, but

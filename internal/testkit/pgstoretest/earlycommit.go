@@ -138,6 +138,9 @@ func testEarlyCommitAndOutage(t *testing.T, open Open) {
 
 			require.ErrorIs(t, err, fault.ErrHalfDone)
 			require.ErrorContains(t, err, "delete its claim with Forget")
+
+			e.execute(t, "drop trigger fail on {schema}.idempotency_claim")
+			e.requireHalfDone(t, e.deliver(t.Context(), nil))
 		},
 		"DoesNotWaitForAPrivilege": func(t *testing.T, e *earlyCommit) {
 			e.failDeletions(t, "insufficient_privilege")
