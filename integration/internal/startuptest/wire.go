@@ -121,8 +121,6 @@ const (
 )
 
 // failingRequest returns a request that makes the server respond with the fault.
-//
-//nolint:gosec // The statements are short.
 func (w *wire) failingRequest() []byte {
 	if w.isMySQL {
 		text := mySQLFaults[w.fault]
@@ -144,10 +142,10 @@ func (c faultyConn) Write(request []byte) (int, error) {
 		return c.Conn.Write(request)
 	}
 
-	switch c.wire.fault {
+	switch c.wire.fault { //nolint:exhaustive // The other faults leave the socket open.
 	case cut:
 		// This makes the server hang up without a response.
-		return len(request), c.Conn.(interface{ CloseWrite() error }).CloseWrite() //nolint:forcetypeassert // It's a socket.
+		return len(request), c.Conn.(interface{ CloseWrite() error }).CloseWrite()
 	case outage:
 		c.wire.network.Down()
 		return len(request), nil

@@ -66,7 +66,7 @@ func inspectCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table strin
 		log.ErrorContext(ctx,
 			"idempotency: cannot confirm that Citus commits this table with your rows; see docs/guides/citus.md",
 			"table", table, "err", err)
-		return citusState{}, false, nil
+		return citusState{}, false, nil //nolint:nilerr // The check is optional, and its error has been logged.
 	}
 	return state, true, nil
 }

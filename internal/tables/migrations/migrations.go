@@ -102,7 +102,7 @@ func isNewStore(ctx context.Context, backend backend, db *sql.DB, set Set, schem
 		return false, err
 	}
 	if err != nil || version != 0 {
-		return false, nil
+		return false, nil //nolint:nilerr // The migration reads the version too, and reports any failure.
 	}
 
 	// An error is expected here, since a new store has no table to query.

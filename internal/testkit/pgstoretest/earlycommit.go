@@ -96,7 +96,7 @@ func testEarlyCommitAndOutage(t *testing.T, open Open) {
 		},
 		"FailsTheEventDespiteASwallowedError": func(t *testing.T, e *earlyCommit) {
 			e.requireHalfDone(t, e.deliver(t.Context(), func(exec func(string) error) error {
-				_ = e.thenOutage("commit", time.Minute)(exec)
+				_ = e.thenOutage("commit; begin", time.Minute)(exec)
 				return nil
 			}))
 		},
