@@ -1,6 +1,7 @@
 package parking_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -64,6 +65,28 @@ func TestUncertainCallIsNotMadeAgainIfItsEventCannotBeParked(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestChangingKeyIsCaughtWhileItsEventWaitsForAnOutage(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		var charges atomic.Int64
+		pay := idempotency.Call[string, int64]{Name: "pay", Do: func(context.Context, string, string) (int64, error) {
+			return charges.Add(1), nil
+		}}
+		in := s.start(func(msg *message.Message) error {
+			key := time.Now().Format(time.TimeOnly)
+			_, err := pay.Once(msg.Context(), key, key)
+			return cmp.Or(err, idempotency.Unavailable(errBroken))
+		})
+
+		in.ship.send("a1")
+		<-time.After(time.Minute)
+
+		require.EqualValues(t, 4, charges.Load())
+		require.Contains(t, s.awaitParked(parking.Stuck)[0].Error, "a new operation key")
+	})
 }
 
 func TestOtherKeysContinueAfterAKillDuringACall(t *testing.T) {

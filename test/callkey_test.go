@@ -1,7 +1,6 @@
 package idempotency_test
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -15,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // deliverKeys delivers an event whose handler makes a call for each key, with the key in its request.
@@ -106,22 +104,6 @@ func TestChangingKeyAcrossDeliveries(t *testing.T) {
 		require.Error(t, s.deliverKeys(order("1"), keys, nil))
 
 		require.Len(t, s.charges, calls)
-	})
-
-	inBubble(t, "IsCaughtWhileTheEventIsParkedForAnOutage", func(t *testing.T) {
-		s, r := openShop(t), newRouter(t)
-		s.Install(r.Router)
-		r.AddConsumerHandler("pay", "orders", parking.Wrap(r.channel), func(msg *message.Message) error {
-			key := time.Now().Format(time.TimeOnly)
-			_, err := s.capture.Once(msg.Context(), key, payment{key})
-			return cmp.Or(err, idempotency.Unavailable(errPaper))
-		})
-		r.start(t)
-
-		r.publish(t, "orders", order("1"))
-		wait(10 * time.Minute)
-
-		require.Len(t, s.charges, 4)
 	})
 
 	inBubble(t, "MayBeDeliberateForADeadLetter", func(t *testing.T) {
