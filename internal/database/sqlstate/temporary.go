@@ -55,9 +55,9 @@ func IsTimeout(err error) bool {
 
 // isInterrupted is [IsTemporary] for errors that have no SQLSTATE.
 func isInterrupted(err error) bool {
-	switch drivers.SQLiteCode(err) {
-	case SQLiteBusy, sqliteLocked, sqliteInterrupt:
-		return true
+	// The code alone has to decide, because every error of ncruces/go-sqlite3 is a net.Error.
+	if code := drivers.SQLiteCode(err); code != 0 {
+		return code == SQLiteBusy || code == sqliteLocked || code == sqliteInterrupt
 	}
 
 	isCanceled := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
