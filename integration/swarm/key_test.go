@@ -40,8 +40,13 @@ func (p *person) discardKey(*feature) {
 	discarded := p.keyDiscards(first.SubscriberID)[earlier:]
 	for _, other := range discarded {
 		p.noteDropped(other)
-		isIt := func(e parking.Event) bool { return subjectOf(e) == other }
-		if slices.ContainsFunc(present, isIt) && !slices.ContainsFunc(lineFrom(first, seen), isIt) {
+
+		// Without a token, the command also covers what was parked after the list was read. The audit log has only event IDs, so
+		// it can't tell such a twin from the listed original.
+		listed := countCopies(present, other)
+		sent := p.eventOf(other)
+		mayBeLateTwin := listed == 1 && sent != nil && sent.hasTwin() && !slices.Contains(args, "--token")
+		if listed > 0 && countCopies(lineFrom(first, seen), other) == 0 && !mayBeLateTwin {
 			p.note(p.name, misdiscarded, other, "was not seen behind "+subject)
 		}
 	}
@@ -55,6 +60,15 @@ func (p *person) discardKey(*feature) {
 	if len(discarded) > 1 {
 		p.use(discardKey)
 	}
+}
+
+func countCopies(events []parking.Event, subject string) (count int) {
+	for _, e := range events {
+		if subjectOf(e) == subject {
+			count++
+		}
+	}
+	return count
 }
 
 // lineFrom returns first, and the events that wait behind it.
