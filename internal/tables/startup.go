@@ -38,7 +38,9 @@ func TryOptional(ctx context.Context, db *sql.DB, step func() error) error {
 
 	for attempt := 1; ; attempt++ {
 		began := time.Now()
-		err := step()
+
+		// SQLite's lock also blocks the query below, so it would pass for an outage.
+		err := RetryWhileBusy(ctx, step)
 		if !sqlstate.IsTemporary(err) || ctx.Err() != nil {
 			return err
 		}

@@ -2,9 +2,12 @@ package sqlstoretest
 
 import (
 	"context"
+	"database/sql"
+	"database/sql/driver"
 	"testing"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -98,17 +101,19 @@ func testDatabaseInMemory(t *testing.T, d dbtest.Driver) {
 	require.NoError(t, tx.Commit(t.Context(), nil))
 }
 
-// testUnversionedTables migrates tables as they were before they had versions.
+// unversionedTables creates the tables as they were before they had versions, with one claim.
+const unversionedTables = `
+	create table idempotency_claim (subscriber_id text collate binary not null, event_id text collate binary not null,
+		claimed_at text not null default (strftime('%Y-%m-%dT%H:%M:%fZ', 'now')), topic text not null, fingerprint blob,
+		primary key (subscriber_id, event_id)) without rowid;
+	create table idempotency_produced_message (subscriber_id text collate binary not null, event_id text collate binary not null,
+		position integer not null, uuid text not null, metadata blob not null, payload blob not null, primary key (subscriber_id, event_id, position));
+	create index idempotency_claim_claimed_at on idempotency_claim (claimed_at);
+	insert into idempotency_claim (subscriber_id, event_id, topic) values ('shipping', '1', 'orders')`
+
 func testUnversionedTables(t *testing.T, d dbtest.Driver) {
 	db, _ := d.Empty(t, 4)
-	_, err := db.ExecContext(t.Context(), `
-		create table idempotency_claim (subscriber_id text collate binary not null, event_id text collate binary not null,
-			claimed_at text not null default (strftime('%Y-%m-%dT%H:%M:%fZ', 'now')), topic text not null, fingerprint blob,
-			primary key (subscriber_id, event_id)) without rowid;
-		create table idempotency_produced_message (subscriber_id text collate binary not null, event_id text collate binary not null,
-			position integer not null, uuid text not null, metadata blob not null, payload blob not null, primary key (subscriber_id, event_id, position));
-		create index idempotency_claim_claimed_at on idempotency_claim (claimed_at);
-		insert into idempotency_claim (subscriber_id, event_id, topic) values ('shipping', '1', 'orders')`)
+	_, err := db.ExecContext(t.Context(), unversionedTables)
 	require.NoError(t, err)
 	_, err = sqlstore.New(t.Context(), db, sqlstore.SQLite())
 	require.ErrorContains(t, err, "has no recorded version")
@@ -127,3 +132,71 @@ func testUnversionedTables(t *testing.T, d dbtest.Driver) {
 	require.NoError(t, err)
 	require.NotNil(t, record)
 }
+
+// testLockedAtStartup has another process lock the file before each step of startup in turn. The
+// store must wait for the lock, and mistake it neither for an outage nor for an empty table.
+func testLockedAtStartup(t *testing.T, d dbtest.Driver) {
+	d.Simulate(t, func(t *testing.T) {
+		step := 1
+		for openWhileLocked(t, d, step) {
+			step++
+		}
+		require.Greater(t, step, 1, "the file was never locked")
+	})
+}
+
+// openWhileLocked reports whether startup got as far as the step at which the file is locked.
+func openWhileLocked(t *testing.T, d dbtest.Driver, step int) bool {
+	t.Helper()
+
+	// Drivers would spend a busy timeout in real time.
+	source, _ := d.EmptySource(t)
+	source += "&_pragma=busy_timeout(0)&_timeout=0"
+	other := dbtest.OpenDB(t, d.SQLName, source, 1)
+	_, err := other.ExecContext(t.Context(), unversionedTables)
+	require.NoError(t, err)
+
+	var steps int
+	unlocked := make(chan error, 1)
+	db := sql.OpenDB(watchedConnector{other.Driver(), source, func() {
+		steps++
+		if steps != step {
+			return
+		}
+		_, err := other.ExecContext(t.Context(), "begin exclusive")
+		require.NoError(t, err)
+		time.AfterFunc(50*time.Millisecond, func() {
+			_, err := other.ExecContext(t.Context(), "commit")
+			unlocked <- err
+		})
+	}})
+	defer func() { require.NoError(t, db.Close()) }()
+
+	// Without idle connections, each step has to connect.
+	db.SetMaxIdleConns(0)
+
+	log := watermill.NewCaptureLogger()
+	_, err = sqlstore.Open(t.Context(), db, d.Dialect, sqlstore.WithLogger(log))
+
+	require.NoError(t, err, "locked at step %d", step)
+	require.Empty(t, log.Captured(), "locked at step %d", step)
+	if steps < step {
+		return false
+	}
+	require.NoError(t, <-unlocked)
+	return true
+}
+
+// watchedConnector calls onConnect after opening each connection.
+type watchedConnector struct {
+	driver    driver.Driver
+	source    string
+	onConnect func()
+}
+
+func (c watchedConnector) Connect(context.Context) (driver.Conn, error) {
+	defer c.onConnect()
+	return c.driver.Open(c.source)
+}
+
+func (c watchedConnector) Driver() driver.Driver { return c.driver }

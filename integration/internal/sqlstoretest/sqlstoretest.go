@@ -40,6 +40,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"DatabaseInMemory":                   testDatabaseInMemory,
 		"SQLiteAcceptsALevel":                testSQLiteAcceptsALevel,
 		"UnversionedTables":                  testUnversionedTables,
+		"LockedAtStartup":                    testLockedAtStartup,
 	})
 	drivers.Only("SQLite pq").Run(t, dbtest.Scenarios{"HandlerIsProved": testHandlerIsProved})
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
