@@ -76,7 +76,13 @@ func TestDelayedRequeuerKeepsItsBackoff(t *testing.T) {
 	router := message.NewDefaultRouter(nil)
 	router.AddMiddleware(requeuer.Middleware()...)
 	router.AddConsumerHandler("ship", "orders", broker, func(msg *message.Message) error {
-		intervals <- msg.Metadata.Get(delay.DelayedForKey)
+		interval := msg.Metadata.Get(delay.DelayedForKey)
+		intervals <- interval
+
+		// The last delivery has to succeed. A failure during shutdown can't be requeued, so GoChannel would repeat it in a loop.
+		if interval == "2s" {
+			return nil
+		}
 		return errors.New("the carrier is down")
 	})
 
