@@ -39,7 +39,8 @@ func TryOptional(ctx context.Context, db *sql.DB, step func() error) error {
 	for attempt := 1; ; attempt++ {
 		began := time.Now()
 
-		// SQLite's lock also blocks the query below, so it would pass for an outage.
+		// Wait for a locked SQLite file here. The lock can make "select 1" fail too, which would
+		// look like an outage.
 		err := RetryWhileBusy(ctx, step)
 		if !sqlstate.IsTemporary(err) || ctx.Err() != nil {
 			return err

@@ -133,8 +133,8 @@ func testUnversionedTables(t *testing.T, d dbtest.Driver) {
 	require.NotNil(t, record)
 }
 
-// testLockedAtStartup has another process lock the file before each step of startup in turn. The
-// store must wait for the lock, and mistake it neither for an outage nor for an empty table.
+// testLockedAtStartup locks the file from another connection before each step of startup in turn.
+// The store must wait for the lock instead of reporting an outage or an empty table.
 func testLockedAtStartup(t *testing.T, d dbtest.Driver) {
 	d.Simulate(t, func(t *testing.T) {
 		step := 1
@@ -149,7 +149,7 @@ func testLockedAtStartup(t *testing.T, d dbtest.Driver) {
 func openWhileLocked(t *testing.T, d dbtest.Driver, step int) bool {
 	t.Helper()
 
-	// Drivers would spend a busy timeout in real time.
+	// Turn off the busy timeout, because a driver's own wait doesn't advance the simulated clock.
 	source, _ := d.EmptySource(t)
 	source += "&_pragma=busy_timeout(0)&_timeout=0"
 	other := dbtest.OpenDB(t, d.SQLName, source, 1)
