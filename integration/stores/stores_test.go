@@ -1,13 +1,16 @@
-// Package stores runs the stores, the outbox and parking on PostgreSQL with pgx, and on SQLite with modernc. It is part of
-// "make test", so it imports neither cgo nor an ORM.
+// Package stores runs the stores, the outbox and parking on PostgreSQL and SQLite:
+// make test-all PARTS=stores.
 //
-// The scenarios are in integration/internal. The other folders run them with more drivers, on MySQL and on Vitess.
+// The scenarios are in integration/internal. Other directories run them on MySQL and Vitess.
 package stores
 
 import (
 	"testing"
 
 	_ "github.com/jackc/pgx/v5/stdlib"
+	_ "github.com/lib/pq"
+	_ "github.com/mattn/go-sqlite3"
+	_ "github.com/uptrace/bun/driver/pgdriver"
 	_ "modernc.org/sqlite"
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/backgroundtest"
@@ -24,7 +27,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 
-var drivers = dbtest.Drivers{dbtest.PGX, dbtest.Modernc}
+var (
+	drivers     = dbtest.Drivers{dbtest.PGX, dbtest.PQ, dbtest.Bun, dbtest.Modernc, dbtest.Mattn}
+	mainDrivers = dbtest.Drivers{dbtest.PGX, dbtest.Modernc}
+	bothStores  = append(dbtest.Drivers{dbtest.PGXPool}, drivers...)
+)
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
@@ -34,7 +41,7 @@ func TestStore(t *testing.T) {
 }
 
 func TestNewStepReachesOldTables(t *testing.T) { //nolint:paralleltest // It changes the migrations of the process.
-	for _, d := range drivers {
+	for _, d := range mainDrivers {
 		migrationtest.Run(t, d)
 	}
 }
@@ -61,17 +68,17 @@ func TestUnprotectedWrites(t *testing.T) {
 
 func TestBackgroundJobs(t *testing.T) {
 	t.Parallel()
-	backgroundtest.Run(t, drivers)
+	backgroundtest.Run(t, mainDrivers)
 }
 
 func TestRepairs(t *testing.T) {
 	t.Parallel()
-	repairtest.Run(t, drivers)
+	repairtest.Run(t, mainDrivers)
 }
 
 func TestStoredMessages(t *testing.T) {
 	t.Parallel()
-	storedtest.Run(t, dbtest.Drivers{dbtest.PGXPool, dbtest.PGX, dbtest.Modernc})
+	storedtest.Run(t, bothStores)
 }
 
 func TestSearch(t *testing.T) {
@@ -81,5 +88,5 @@ func TestSearch(t *testing.T) {
 
 func TestCanceledStatements(t *testing.T) {
 	t.Parallel()
-	unprotectedtest.RunCanceledStatements(t, dbtest.Drivers{dbtest.PGXPool, dbtest.PGX, dbtest.Modernc})
+	unprotectedtest.RunCanceledStatements(t, bothStores)
 }

@@ -5,6 +5,7 @@ package dbtest
 import (
 	"database/sql"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -134,17 +135,51 @@ func (all Drivers) WithWAL() Drivers {
 	return all
 }
 
-// Run runs each scenario with each driver, in parallel subtests such as "Invariants/PostgreSQL-pgx".
+// AllDriversVariable is the environment variable that makes [Drivers.Run] use every driver.
+const AllDriversVariable = "IDEMPOTENCY_TEST_ALL_DRIVERS"
+
+// Run runs each scenario once per store and dialect, in parallel subtests such as
+// "Invariants/PostgreSQL-pgx". It uses the first driver that fits, and skips the others unless
+// [AllDriversVariable] is set.
 func (all Drivers) Run(t *testing.T, scenarios Scenarios) {
 	t.Helper()
-	for name, scenario := range scenarios {
-		for _, d := range all {
+
+	for i, d := range all {
+		isRepeat := slices.ContainsFunc(all[:i], d.hasSameStoreAndDialect)
+		for name, scenario := range scenarios {
 			t.Run(name+"/"+d.Name, func(t *testing.T) {
+				if isRepeat {
+					SkipRepeat(t)
+				}
+
 				t.Parallel()
 				scenario(t, d)
 			})
 		}
 	}
+}
+
+// RunEach is like [Drivers.Run], but never skips a driver. Use it for scenarios that are about the
+// differences between drivers.
+func (all Drivers) RunEach(t *testing.T, scenarios Scenarios) {
+	t.Helper()
+
+	for _, d := range all {
+		Drivers{d}.Run(t, scenarios)
+	}
+}
+
+// SkipRepeat skips a test that also runs with another driver, unless [AllDriversVariable] is set.
+func SkipRepeat(t *testing.T) {
+	t.Helper()
+
+	if os.Getenv(AllDriversVariable) == "" {
+		t.Skipf("another driver runs this scenario; set %s=1 to repeat it", AllDriversVariable)
+	}
+}
+
+func (d Driver) hasSameStoreAndDialect(other Driver) bool {
+	return d.Dialect == other.Dialect && (d == PGXPool) == (other == PGXPool)
 }
 
 func containsAny(name, words string) bool {

@@ -20,8 +20,8 @@ import (
 // RunCanceledStatements checks who gets the blame for a statement whose context ends. Each driver
 // cancels statements in its own way, and most close the connection to do it.
 func RunCanceledStatements(t *testing.T, drivers dbtest.Drivers) {
-	drivers.Run(t, dbtest.Scenarios{"ByAnErrgroup": testCanceledByAnErrgroup})
-	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"ByAnOutage": testCanceledByAnOutage})
+	drivers.RunEach(t, dbtest.Scenarios{"ByAnErrgroup": testCanceledByAnErrgroup})
+	drivers.Only("PostgreSQL MySQL").RunEach(t, dbtest.Scenarios{"ByAnOutage": testCanceledByAnOutage})
 	drivers.Only("pgxpool").Run(t, dbtest.Scenarios{"BeforeAnOutage": testCanceledBeforeAnOutage})
 }
 

@@ -21,6 +21,7 @@ import (
 
 func TestContractOfBun(t *testing.T) {
 	t.Parallel()
+	dbtest.SkipRepeat(t)
 	storetest.Run(t, func(t *testing.T) storetest.Backend { return dbtest.Bun.Open(t).ForStoretest() })
 }
 
@@ -43,7 +44,7 @@ func TestErrorCodesOfEachDriverAreRead(t *testing.T) {
 			require.Equal(t, wantRuns == 1, err != nil, "%v", err)
 		}
 	}
-	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{
+	drivers.Only("PostgreSQL").RunEach(t, dbtest.Scenarios{
 		"Deadlock":        failOnce(raise("40P01"), 2),
 		"DiskFull":        failOnce(raise("53100"), 2),
 		"StalePlan":       failOnce("prepare stale as select * from effect; alter table effect add extra int; execute stale", 2),
@@ -84,7 +85,7 @@ func TestHiddenViolationIsPermanentWithEachDriver(t *testing.T) {
 			require.ErrorIs(t, err, idempotency.ErrPermanent)
 		}
 	}
-	drivers.Only("PostgreSQL").Run(t, scenarios)
+	drivers.Only("PostgreSQL").RunEach(t, scenarios)
 	drivers.Only("bun").Run(t, dbtest.Scenarios{"BeforeACommit": func(t *testing.T, d dbtest.Driver) {
 		err := d.Open(t).Subscribe(t, func(ctx context.Context, db *sql.DB) error {
 			tx, err := db.BeginTx(ctx, nil)

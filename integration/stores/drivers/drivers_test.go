@@ -1,4 +1,5 @@
-// Package drivers tests more drivers and the ORMs, on PostgreSQL and SQLite: make test-all PARTS=drivers.
+// Package drivers tests the ORMs and the differences between drivers, on PostgreSQL and SQLite:
+// make test-all PARTS=drivers.
 package drivers
 
 import (
@@ -18,48 +19,17 @@ import (
 	"gorm.io/gorm"
 	_ "modernc.org/sqlite"
 
-	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/ormtest"
-	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
-	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/pooltest"
-	"github.com/watermill-idempotency/idempotency/integration/internal/searchtest"
-	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
-	"github.com/watermill-idempotency/idempotency/integration/internal/storedtest"
-	"github.com/watermill-idempotency/idempotency/integration/internal/unprotectedtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 
-var (
-	drivers = dbtest.Drivers{dbtest.PGX, dbtest.PQ, dbtest.Bun, dbtest.Modernc, dbtest.Mattn}
-	// Package stores runs the cheap scenarios with pgx and modernc.
-	further = dbtest.Drivers{dbtest.PQ, dbtest.Bun, dbtest.Mattn}
-)
+var drivers = dbtest.Drivers{dbtest.PGX, dbtest.PQ, dbtest.Bun, dbtest.Modernc, dbtest.Mattn}
 
 func TestMain(m *testing.M) { leaktest.Main(m, ormtest.IgnoreGORM) }
-
-func TestStore(t *testing.T) {
-	t.Parallel()
-	sqlstoretest.Run(t, further)
-}
-
-func TestBatches(t *testing.T) {
-	t.Parallel()
-	batchtest.Run(t, further)
-}
-
-func TestParking(t *testing.T) {
-	t.Parallel()
-	parkingtest.Run(t, further)
-}
-
-func TestOutbox(t *testing.T) {
-	t.Parallel()
-	outboxtest.Run(t, further)
-}
 
 func TestPool(t *testing.T) {
 	t.Parallel()
@@ -87,7 +57,7 @@ func TestORMs(t *testing.T) {
 // The driver reports a bad connection, and database/sql then waits for the end of the transaction before it closes the connection.
 func TestTransactionOutsideOfAHandlerLosesItsConnection(t *testing.T) {
 	t.Parallel()
-	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{"Fails": func(t *testing.T, d dbtest.Driver) {
+	drivers.Only("PostgreSQL").RunEach(t, dbtest.Scenarios{"Fails": func(t *testing.T, d dbtest.Driver) {
 		s := d.Open(t)
 		tx, err := s.DB().BeginTx(t.Context(), nil)
 		require.NoError(t, err)
@@ -105,22 +75,7 @@ func TestTransactionOutsideOfAHandlerLosesItsConnection(t *testing.T) {
 	}})
 }
 
-func TestStoredMessages(t *testing.T) {
-	t.Parallel()
-	storedtest.Run(t, further)
-}
-
-func TestSearch(t *testing.T) {
-	t.Parallel()
-	searchtest.Run(t, further)
-}
-
 func TestRowsOfTheTestKit(t *testing.T) {
 	t.Parallel()
 	handlertest.Rows(t, dbtest.Drivers{dbtest.Modernc, dbtest.Mattn})
-}
-
-func TestCanceledStatements(t *testing.T) {
-	t.Parallel()
-	unprotectedtest.RunCanceledStatements(t, dbtest.Drivers{dbtest.PQ, dbtest.Bun, dbtest.Mattn})
 }

@@ -26,6 +26,7 @@ import (
 // TestContractOfPQ has a search path that does not lead to the tables.
 func TestContractOfPQ(t *testing.T) {
 	t.Parallel()
+	dbtest.SkipRepeat(t)
 	storetest.Run(t, func(t *testing.T) storetest.Backend {
 		t.Helper()
 		return sqltest.Open(t, dbtest.OpenDB(t, "postgres", pgtest.URL(t), 16), sqlstore.PostgreSQL(), pgtest.Schema(t)).ForStoretest()
