@@ -5,6 +5,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -79,14 +80,26 @@ func newTopic(t *testing.T, partitions int32) *topic {
 	return topic
 }
 
-// addresses skips the test under -short, and fails it if the variable is not set.
+// hasFailed is set once a test has failed for lack of a server.
+var hasFailed atomic.Bool
+
+// addresses skips the test under -short. If the variable isn't set, the first test fails and the
+// others are skipped.
 func addresses(t *testing.T, variable string) []string {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("needs Kafka: not run with -short")
 	}
-	require.NotEmpty(t, os.Getenv(variable), "%s is not set; run: make services && . .services/env", variable)
-	return strings.Split(os.Getenv(variable), ",")
+
+	if list := os.Getenv(variable); list != "" {
+		return strings.Split(list, ",")
+	}
+
+	if hasFailed.Swap(true) {
+		t.Skipf("%s is not set", variable)
+	}
+	t.Fatalf(`%s is not set; run "make test-all PARTS=kafka", or add -short to skip the tests that need Kafka`, variable)
+	return nil
 }
 
 // create returns when the topic can be used.

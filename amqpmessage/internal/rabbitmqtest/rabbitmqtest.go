@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,17 +14,26 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// URL returns the address of the server. Without one the test fails; under -short it is skipped.
+// hasFailed is set once a test has failed for lack of a server.
+var hasFailed atomic.Bool
+
+// URL returns the address of the server, or skips the test under -short. If the address isn't set,
+// the first test fails and the others are skipped.
 func URL(t *testing.T) string {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("needs RabbitMQ: not run with -short")
 	}
-	url := os.Getenv("IDEMPOTENCY_AMQP_URL")
-	if url == "" {
-		t.Fatal("IDEMPOTENCY_AMQP_URL is not set; run: make services && . .services/env")
+
+	if url := os.Getenv("IDEMPOTENCY_AMQP_URL"); url != "" {
+		return url
 	}
-	return url
+
+	if hasFailed.Swap(true) {
+		t.Skip("IDEMPOTENCY_AMQP_URL is not set")
+	}
+	t.Fatal(`IDEMPOTENCY_AMQP_URL is not set; run "make test-all PARTS=rabbitmq", or add -short to skip the tests that need RabbitMQ`)
+	return ""
 }
 
 // RunExample runs an example on queues of its own, and returns what it prints. It replaces os.Stdout, so the test must not be parallel.

@@ -3,6 +3,7 @@ package servers
 
 import (
 	"os"
+	"sync/atomic"
 	"testing"
 )
 
@@ -19,15 +20,35 @@ const (
 	Redis      Server = "IDEMPOTENCY_REDIS_URL"
 )
 
-// Address returns the address of a server. It skips the test under -short, and fails it if the variable is not set.
+// hasFailed is set once a test has failed for lack of a server.
+var hasFailed atomic.Bool
+
+// Address returns the address of a server, or skips the test under -short.
+//
+// If the address isn't set, the first test that asks for it fails and the others are skipped. That
+// fails the package without burying the advice under hundreds of copies.
 func Address(tb testing.TB, s Server) string {
 	tb.Helper()
 	SkipIfShort(tb)
-	address := os.Getenv(string(s))
-	if address == "" {
-		tb.Fatalf("%s is not set; run: make services && . .services/env", s)
+
+	if address := os.Getenv(string(s)); address != "" {
+		return address
 	}
-	return address
+
+	if hasFailed.Swap(true) {
+		tb.Skipf("%s is not set", s)
+	}
+	tb.Fatalf("%s is not set, so the tests that need this server can't run.\n"+
+		"Run %q, which starts it, or add -short to skip them.", s, s.command())
+	return ""
+}
+
+// command returns the quickest test command that starts the server.
+func (s Server) command() string {
+	if s == PostgreSQL {
+		return "make test"
+	}
+	return "make test-all"
 }
 
 // SkipIfShort skips a test under -short, which needs only Go. Tests that start a server or another program themselves call it.
