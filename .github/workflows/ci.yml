@@ -42,7 +42,8 @@ jobs:
           - name: release
             image: golang:bookworm
             # A first push has no previous commit, and that of a forced push may be gone.
-            command: make release-check LAST_RELEASE="$(git rev-parse --quiet --verify "$PREVIOUS^{commit}" || git rev-parse HEAD^)"
+            # The job test-all already runs the repeats.
+            command: make release-check REPEATS= LAST_RELEASE="$(git rev-parse --quiet --verify "$PREVIOUS^{commit}" || git rev-parse HEAD^)"
     runs-on: ubuntu-latest
     container: # The runner's own MySQL conflicts with Debian's packages. The image has git, make and a C compiler.
       image: ${{ matrix.image }}

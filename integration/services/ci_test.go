@@ -4,72 +4,31 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
-// turns is the number of commits after which .ci/parts chooses the same parts again.
-const turns = 6
-
-func TestCIGivesEachPartATurn(t *testing.T) {
+func TestCIRunsTheSameStepsForEveryCommit(t *testing.T) {
 	t.Parallel()
 	r := newRepository(t)
-	all := r.run(".ci/parts --all")
-	var chosen []string
-
-	for range turns {
-		parts := r.run("git commit -qm next --allow-empty; .ci/parts")
-		require.Subset(t, parts, []string{"kafka", "rabbitmq", "kills+chaos", "core", "swarm"})
-		require.Less(t, len(parts), len(all))
-		chosen = append(chosen, parts...)
+	r.fakeMakefile()
+	steps := func(args string) string {
+		return strings.Join(r.run("BROKEN=nothing .ci/run "+args+" | sed -n 's/^=== //p'"), " ")
 	}
+	const (
+		first = "make check-cli make test make demo "
+		last  = "make lint, beside the parts"
+	)
 
-	require.Subset(t, chosen, all)
-}
+	r.run("git switch -qC main")
+	require.Equal(t, first+"core "+last, steps(""))
 
-func TestCIRunsAPartWhoseTestsHaveChanged(t *testing.T) {
-	t.Parallel()
-	for _, part := range newRepository(t).run(".ci/parts --all") {
-		// The tests of main run each time in "make test", and only the race detector waits for its turn.
-		if part == "main" {
-			continue
-		}
-		t.Run(part, func(t *testing.T) {
-			t.Parallel()
-			r := newRepository(t)
-			if slices.Contains(r.run(".ci/parts"), part) {
-				r.run("git commit -qm next --allow-empty")
-			}
-
-			for _, folder := range folders(words(t, "make", "-n", "test-all", "PARTS="+part)) {
-				// The parts modules and oldest run tests that other parts own, so they follow the files go.mod instead.
-				file := filepath.Join(strings.TrimSuffix(folder, "..."), "new_test.go")
-				if part == "modules" || part == "oldest" {
-					file = "go.mod"
-				}
-				parts := r.run("mkdir -p " + filepath.Dir(file) + "; touch " + file + "; git add .; .ci/parts; git reset -q --hard")
-				require.Contains(t, parts, part, "add %s to the table in .ci/parts", folder)
-			}
-		})
-	}
-}
-
-func TestCIFindsTheCommitsOfAChange(t *testing.T) {
-	t.Parallel()
-	r := newRepository(t)
-	require.NotContains(t, r.run(".ci/parts"), "browser")
-	oneRound := strings.Repeat("git commit -qm next --allow-empty; ", turns) + ".ci/parts"
-
-	onMain := r.run("mkdir operator; touch operator/page.go; git add .; " + oneRound)
-	nextDay := r.run("export GIT_COMMITTER_DATE=2020-01-03T00:00Z; " + oneRound)
-	onBranch := r.run("git update-ref refs/remotes/origin/main $(git rev-list --max-parents=0 HEAD); .ci/parts")
-
-	require.Contains(t, onMain, "browser")
-	require.NotContains(t, nextDay, "browser")
-	require.Contains(t, onBranch, "browser")
+	r.run("touch go.mod; git add .; git commit -qm next")
+	require.Equal(t, first+"core "+last, steps(""))
+	require.Equal(t, first+"core oldest "+last, steps("--all"))
+	require.Equal(t, first+last, steps("--no-parts"))
 }
 
 // Bash can forget the linter's status during a long run. A wait without arguments has the same effect, so each part begins with one.
@@ -107,7 +66,7 @@ func TestCIChecksTheCLIOnlyOnMain(t *testing.T) {
 	}
 }
 
-// repository has only the files that choose the parts. Their commit is a day older than all others.
+// repository has only the Makefile and the CI scripts.
 type repository struct {
 	t   *testing.T
 	dir string
@@ -120,14 +79,17 @@ func newRepository(t *testing.T) repository {
 	r := repository{t, t.TempDir()}
 	require.NoError(t, os.Symlink(filepath.Join(top, "Makefile"), filepath.Join(r.dir, "Makefile")))
 	require.NoError(t, os.CopyFS(filepath.Join(r.dir, ".ci"), os.DirFS(filepath.Join(top, ".ci"))))
-	r.run("git init -q; git add .; GIT_COMMITTER_DATE=2020-01-01T00:00Z git commit -qm first; git commit -qm second --allow-empty")
+	r.run("git init -q; git add .; git commit -qm first")
 	return r
 }
 
 // fakeMakefile makes each target succeed at once, except the one that the variable BROKEN names.
 func (r repository) fakeMakefile() {
 	r.t.Helper()
-	const makefile = "help:; @echo 'PARTS of test-all: core'\ncheck-cli test demo lint test-all services-down:; @test $@ != $(BROKEN)\n"
+	const makefile = `
+help:; @$(MAKE) -f Makefile help SCENARIOS=core REPEATS=oldest
+check-cli test demo lint test-all services-down:; @test $@ != $(BROKEN)
+`
 	// make prefers this file to the Makefile.
 	require.NoError(r.t, os.WriteFile(filepath.Join(r.dir, "GNUmakefile"), []byte(makefile), 0o600))
 }

@@ -45,14 +45,43 @@ func TestMakeTestCompilesNoBrokerClientAndNoCgo(t *testing.T) {
 	}
 }
 
-func TestPartMainRunsTheSameTestsWithRaceDetector(t *testing.T) {
+func TestRepeatsHaveNoFolderOfTheirOwn(t *testing.T) {
 	t.Parallel()
 	servers.SkipIfShort(t)
 
-	command := words(t, "make", "-n", "test-all", "PARTS=main")
+	everyCommit := folders(words(t, "make", "-n", "test", "test-all", "PARTS=$(subst +, ,$(SCENARIOS))"))
+	repeats := folders(words(t, "make", "-n", "test-all", "PARTS=$(REPEATS)"))
 
-	require.Contains(t, command, "-race")
-	require.Equal(t, folders(words(t, "make", "-n", "test")), folders(command))
+	// This driver repeats the scenarios in its own folder, because it can't share a program with mattn's.
+	everyCommit = append(everyCommit, "./integration/stores/drivers/ncruces")
+	require.Subset(t, packagesWithTests(t, everyCommit...), packagesWithTests(t, repeats...))
+}
+
+func TestEachPackageOfTheLibraryRunsWithTheRaceDetector(t *testing.T) {
+	t.Parallel()
+	servers.SkipIfShort(t)
+
+	var watched []string
+	for _, part := range []string{"core", "race"} {
+		command := words(t, "make", "-n", "test-all", "PARTS="+part)
+		require.Contains(t, command, "-race")
+		watched = append(watched, folders(command)...)
+	}
+
+	require.Subset(t, packagesWithTests(t, watched...), packagesWithTests(t, "./..."))
+}
+
+func TestMissingServerFailsAPackageOnce(t *testing.T) {
+	t.Parallel()
+	servers.SkipIfShort(t)
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "../../postgres")
+	cmd.Env = append(cmd.Environ(), string(servers.PostgreSQL)+"=")
+
+	out, err := cmd.CombinedOutput()
+
+	require.Error(t, err)
+	require.Regexp(t, `"make test".* -short`, string(out))
+	require.Less(t, strings.Count(string(out), "\n"), 15, "%s", out)
 }
 
 // A renamed variable is enough to break a mutant, so the first command that a contributor runs must notice it.
@@ -61,11 +90,12 @@ func TestMakeTestChecksThatMutantsFitTheCode(t *testing.T) {
 	servers.SkipIfShort(t)
 
 	require.Contains(t, words(t, "make", "-n", "test"), "./integration/mutants")
-	require.NotContains(t, words(t, "make", "-n", "test-all", "PARTS=docs"), "./integration/mutants", "the part main already has it")
+	require.NotContains(t, words(t, "make", "-n", "test-all", "PARTS=docs"), "./integration/mutants", `"make test" already has it`)
 }
 
 func folders(command []string) []string {
-	return slices.DeleteFunc(slices.Clone(command), func(word string) bool { return !strings.HasPrefix(word, "./") })
+	isFolder := regexp.MustCompile(`^\./[\w./]*$`).MatchString
+	return slices.DeleteFunc(slices.Clone(command), func(word string) bool { return !isFolder(word) })
 }
 
 func packagesWithTests(t *testing.T, patterns ...string) []string {

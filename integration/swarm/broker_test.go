@@ -27,7 +27,7 @@ type broker interface {
 	showsPause(handler string) bool
 }
 
-// connectToServer is nil without the build tag "brokers", so that "make test" compiles no client of a broker.
+// connectToServer is nil without the build tag "brokers", so that a plain "go test" compiles no client of a broker.
 var connectToServer func(r *run) broker
 
 func (r *run) newBroker() broker {

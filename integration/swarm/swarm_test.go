@@ -38,7 +38,7 @@ var (
 	serverRuns = flag.Int("at-once", 12, "how many seeds run on real servers at once")
 )
 
-// fixedSeeds returns few seeds, because "make test" runs them. The part swarm of "make test-all" has the next ones.
+// fixedSeeds returns few seeds, so that a plain "go test" is quick. The Makefile asks for more.
 func fixedSeeds() uint64 {
 	if build, ok := debug.ReadBuildInfo(); ok && slices.Contains(build.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		return 10
