@@ -57,6 +57,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	})
 	runOnSQLite(t, drivers.Only("SQLite"))
 	runDelays(t, drivers)
+	runDelayStatements(t, drivers)
 }
 
 // simulated gives a scenario an empty schema and a simulated clock. Leases follow the server's clock, so a scenario must not wait
