@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"database/sql"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -77,6 +78,11 @@ var goldenAnswers = goldentest.Answers{
 
 	"and has_sequence_privilege(sequence,": {"'shop.idempotency_outbox_pkey'", "'shop.idempotency_outbox_offset_seq'", 15},
 	"with server as materialized":          {1, 2, 777, 2, "10:10:"},
+
+	"order by due_at, id limit": {1, 1, 1, 1},
+	"_lease limit 1 for update": {1},
+	"with due as":               {1, 2},
+	"select last_insert":        {1, 2},
 }
 
 func record(t *testing.T, server *goldentest.Server) *goldentest.File {
@@ -111,9 +117,32 @@ func record(t *testing.T, server *goldentest.Server) *goldentest.File {
 	f.Add("release")(d.releaseLease(ctx, conn, 9))
 	f.Add("delete")(d.delete(ctx, conn, []rowID{{1, 10}, {2, 20}}))
 	f.Add("backlog")(d.backlog(ctx, conn))
+	recordDelayed(t, f, d, conn)
 	f.Add("commit")(d.commit(ctx, conn))
 	f.Add("rollback")(d.rollback(ctx, conn))
 	return f
+}
+
+func recordDelayed(t *testing.T, f *goldentest.File, d dialect, conn *sql.Conn) {
+	t.Helper()
+	var table delayedTable
+	switch d := d.(type) {
+	case postgreSQL:
+		table = postgreSQLDelayed{outbox: d}
+	case mySQL:
+		table = mySQLDelayed{outbox: d}
+	case *sqlite:
+		table = sqliteDelayed{outbox: d}
+	default:
+		return
+	}
+
+	ctx := t.Context()
+	f.Add("delayed.insert")(table.insertInOwnTx(ctx, conn, make([]encodedMessage, 2)))
+	f.Add("delayed.lock")(table.lock(ctx, conn))
+	f.Add("delayed.list")(table.list(ctx, conn, 3))
+	f.Add("delayed.peek")(table.peek(ctx, conn))
+	f.Add("delayed.move")(table.move(ctx, conn, []int64{2, 1}))
 }
 
 // The servers of the other tests are shared, so none of them can become read-only.

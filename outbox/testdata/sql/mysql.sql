@@ -117,6 +117,29 @@ update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + inter
 -- backlog
 select count(*), coalesce(timestampdiff(second, min(created_at), utc_timestamp(6)), 0) from `shop`.idempotency_outbox;
 
+-- delayed.insert
+insert into `shop`.idempotency_outbox_delayed (due_at, envelope) values (timestamp '0001-01-01 00:00:00.5' + interval round(timestampdiff(microsecond, '2000-01-01 00:00:00.000000', utc_timestamp(6)) / 1e6) second, from_base64('...')), (timestamp '0001-01-01 00:00:00.5' + interval round(timestampdiff(microsecond, '2000-01-01 00:00:00.000000', utc_timestamp(6)) / 1e6) second, from_base64('...'));
+
+-- delayed.lock
+select id from `shop`.idempotency_outbox_lease limit 1 for update;
+
+-- delayed.list
+select id, length(envelope),
+	timestampdiff(microsecond, '1970-01-01', due_at), timestampdiff(microsecond, '1970-01-01', utc_timestamp(6))
+	from `shop`.idempotency_outbox_delayed force index (due) where due_at <= utc_timestamp(6) + interval 1 second order by due_at, id limit 3;
+
+-- delayed.peek
+select case when min(due_at) <= utc_timestamp(6) + interval 1 second then 1 end, @@autocommit, @@read_only from `shop`.idempotency_outbox_delayed limit 1;
+
+-- delayed.move
+insert into `shop`.idempotency_outbox (created_at, envelope) select utc_timestamp(6), envelope from (select 2 as id, 0 as place union all select 1 as id, 1 as place) batch straight_join `shop`.idempotency_outbox_delayed force index (primary) where `shop`.idempotency_outbox_delayed.id = batch.id order by batch.place;
+
+-- delayed.move
+delete `shop`.idempotency_outbox_delayed from (select 2 as id, 0 as place union all select 1 as id, 1 as place) batch straight_join `shop`.idempotency_outbox_delayed force index (primary) where `shop`.idempotency_outbox_delayed.id = batch.id;
+
+-- delayed.move
+select last_insert_id(), max(id) from `shop`.idempotency_outbox limit 1;
+
 -- commit
 commit and no chain no release;
 

@@ -243,6 +243,37 @@ delete from shop.idempotency_outbox where "offset" = any (array(select unnest(st
 select count(*), coalesce(extract(epoch from timezone('UTC', now()) - min(created_at)), 0)::float8
 	from shop.idempotency_outbox;
 
+-- delayed.insert
+insert into shop.idempotency_outbox_delayed (due_at, envelope)
+	select to_timestamp(due + round(date_part('epoch', statement_timestamp()) - $3::bigint / 1e6) + 0.5), envelope
+	from (values ($4::bigint, $5::bytea), ($6::bigint, $7::bytea)) message (due, envelope)
+	where (select case when current_database() = $1::text then true
+	else pg_sequence_last_value(pg_get_serial_sequence($2, 'id')::regclass) is not null end)
+	returning (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
+
+-- delayed.lock
+select pg_advisory_xact_lock(hashtextextended($1, 0)) as idempotency_outbox_delayed;
+
+-- delayed.list
+select id, octet_length(envelope),
+	(date_part('epoch', due_at) * 1e6)::bigint, (date_part('epoch', statement_timestamp()) * 1e6)::bigint
+	from shop.idempotency_outbox_delayed where due_at <= statement_timestamp() + interval '1 second' order by due_at, id limit $1;
+
+-- delayed.peek
+select 1 where pg_is_in_recovery()
+	or (select due_at from shop.idempotency_outbox_delayed order by due_at limit 1) <= statement_timestamp() + interval '1 second';
+
+-- delayed.move
+with due as (
+	delete from shop.idempotency_outbox_delayed where id = any (array(select unnest(string_to_array($1::text, ',')::bigint[])))
+	returning id, due_at, envelope
+	), moved as (
+	insert into shop.idempotency_outbox (uuid, payload, metadata, transaction_id)
+	select gen_random_uuid(), convert_from(envelope, 'UTF8')::json, '{}', pg_current_xact_id() from due order by due_at, id
+	returning "offset"
+	)
+	select min("offset"), max("offset") from moved;
+
 -- commit
 commit;
 

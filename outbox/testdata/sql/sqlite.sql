@@ -85,3 +85,19 @@ delete from main.idempotency_outbox where id in (1,2) and coalesce(cast(round(ju
 
 -- backlog
 select count(*), coalesce((julianday('now') - julianday(min(created_at))) * 86400, 0) from main.idempotency_outbox;
+
+-- delayed.insert
+insert into main.idempotency_outbox_delayed (due_at, envelope) values (?, ?), (?, ?);
+
+-- delayed.list
+select id, length(envelope), cast(round((julianday(due_at) - julianday('1970-01-01')) * 86400000) as integer) * 1000, cast(round((julianday('now') - julianday('1970-01-01')) * 86400000) as integer) * 1000
+	from main.idempotency_outbox_delayed where due_at <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now', ? || ' seconds') order by due_at, id limit ?;
+
+-- delayed.move
+insert into main.idempotency_outbox (envelope) select envelope from main.idempotency_outbox_delayed where id in (2,1) order by due_at, id;
+
+-- delayed.move
+delete from main.idempotency_outbox_delayed where id in (2,1);
+
+-- delayed.move
+select last_insert_rowid() - ? + 1, last_insert_rowid();
