@@ -1,0 +1,128 @@
+package outbox
+
+import (
+	"database/sql"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
+)
+
+// stepper is an outbox on PostgreSQL without background jobs, so that a test can run their steps
+// one at a time. It shares a simulated clock with the database.
+type stepper struct {
+	*Outbox
+	pg     postgreSQL
+	schema string
+	log    logtest.Log
+
+	// pool is the outbox's own pool. The statements of admin are never rewritten.
+	pool  *rewritetest.Pool
+	admin *sql.DB
+}
+
+func stepByStep(t *testing.T, test func(t *testing.T, s *stepper)) {
+	t.Helper()
+	pgtest.Simulate(t, func(t *testing.T) {
+		loan := pgtest.Borrow(t, "outbox steps")
+		conns := pgtest.Open(t, pgtest.ShareClock(pgtest.Config(t, 4), loan.Schema))
+		s := &stepper{schema: loan.Schema, admin: stdlib.OpenDBFromPool(conns)}
+		t.Cleanup(func() { require.NoError(t, s.admin.Close()) })
+		s.pool = rewritetest.Open(t, stdlib.GetPoolConnector(conns))
+		s.pool.SetMaxIdleConns(0)
+
+		opts := []Option{WithSchema(s.schema), WithDelays(), WithLogger(s.log.Logger())}
+		loan.Prepare(func() {
+			pgtest.AddClock(t, s.schema)
+
+			// With a table of claims, the stores of other tests don't list the outbox.
+			require.NoError(t, execute(t.Context(), s.admin, "create table idempotency_claim ()"))
+			require.NoError(t, Migrate(t.Context(), s.admin, opts...))
+			require.NoError(t, execute(t.Context(), s.admin, `alter table idempotency_outbox
+				add constraint first_rule check (payload <> 'bad'), add check (payload <> 'worse')`))
+		})
+
+		var err error
+		s.Outbox, err = New(t.Context(), s.pool.DB, opts...)
+		require.NoError(t, err)
+		s.pg = s.dialect.(postgreSQL)
+		test(t, s)
+	})
+}
+
+func (s *stepper) exec(t *testing.T, statement string, args ...any) {
+	t.Helper()
+	_, err := s.admin.ExecContext(t.Context(), s.pg.expand(statement), args...)
+	require.NoError(t, err)
+}
+
+// begin runs a statement in a transaction that it leaves open.
+func (s *stepper) begin(t *testing.T, statement string) *sql.Tx {
+	t.Helper()
+	tx, err := s.admin.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	require.NoError(t, execute(t.Context(), tx, s.pg.expand(statement)))
+	return tx
+}
+
+// reset empties both tables, and then stores a due message for each word, with IDs from one. The
+// outbox table rejects the words "bad" and "worse".
+func (s *stepper) reset(t *testing.T, words string) {
+	t.Helper()
+	s.exec(t, "delete from {table}; delete from {table}_delayed")
+	s.exec(t, `insert into {table}_delayed (id, due_at, envelope) select id, '2000-01-02', word::bytea
+		from unnest(string_to_array(trim($1), ' ')) with ordinality words (word, id)`, words)
+}
+
+// moved returns the words that are in the outbox table, in order.
+func (s *stepper) moved(t *testing.T) []string {
+	t.Helper()
+	const query = `select coalesce(string_agg(encode(payload, 'escape'), ' ' order by "offset"), '') from {table}`
+	var words string
+	require.NoError(t, s.admin.QueryRowContext(t.Context(), s.pg.expand(query)).Scan(&words))
+	return strings.Fields(words)
+}
+
+// first returns the first offset that a poll finds, or zero.
+func (s *stepper) first(t *testing.T) int {
+	t.Helper()
+	first, err := queryInTx(t.Context(), s.Outbox, s.dialect.firstOffset)
+	require.NoError(t, err)
+	return int(first.Int64)
+}
+
+func (s *stepper) useKeys() {
+	byTopic := func(topic string, _ *message.Message) string { return topic }
+	s.orderingKey = &byTopic
+}
+
+func (s *stepper) newForwarder() *forwarder {
+	return newForwarder(s.Outbox, gochannel.NewGoChannel(gochannel.Config{}, nil), s.logger, inFlightGrace)
+}
+
+// startScheduler runs a scheduler without a forwarder, and waits for its first check.
+func (s *stepper) startScheduler(t *testing.T) {
+	t.Helper()
+	var running sync.WaitGroup
+	running.Go(func() { newScheduler(s.newForwarder()).loop(t.Context()) })
+	t.Cleanup(running.Wait)
+	synctest.Wait()
+}
+
+// elapse lets d pass, and then waits until all goroutines have done what is due.
+func elapse(d time.Duration) {
+	<-time.After(d)
+	synctest.Wait()
+}
+
+func errorOf[T any](_ T, err error) error { return err }
