@@ -2,14 +2,17 @@ package outbox_test
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"testing"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
@@ -123,5 +126,104 @@ func TestRejectedDelayedMessageIsNamedUntilItIsDeleted(t *testing.T) {
 		s.exec(t, "delete from {table}_delayed where id in (1)")
 		pass(3 * time.Second)
 		require.Len(t, publisher.log.With("outbox goes on"), 1)
+	})
+}
+
+// crashing is a publisher whose process stops before it can publish anything.
+type crashing struct {
+	message.Publisher
+	stop func()
+}
+
+func (c crashing) Publish(string, ...*message.Message) error {
+	c.stop()
+	return errors.New("the process has stopped")
+}
+
+func TestReturnedMessagesKeepTheirOwnDelays(t *testing.T) {
+	t.Parallel()
+	handler := func(event *message.Message) ([]*message.Message, error) {
+		expired := reminder(event.Context(), -time.Hour)
+		expired.Metadata.Set("binary", "\xff")
+		returned := []*message.Message{label(event.Context(), ""), expired}
+
+		shared := maps.Clone(event.Metadata)
+		for _, after := range []time.Duration{10 * time.Hour, 20 * time.Hour} {
+			deadline := reminder(context.Background(), after)
+			deadline.Metadata = shared
+			returned = append(returned, deadline)
+		}
+		return returned, nil
+	}
+
+	for _, test := range []struct {
+		inherited time.Duration
+		restarts  bool
+	}{{-time.Hour, true}, {time.Hour, true}, {time.Hour, false}} {
+		pgtest.Simulate(t, func(t *testing.T) {
+			s, broker := setup(t), newBroker()
+			publisher := s.openPublisher(t, broker, outbox.WithDelays())
+			event := label(t.Context(), "")
+			delay.Message(event, delay.For(test.inherited))
+
+			if test.restarts {
+				s.crashAfterCommit(t, event.Copy(), publisher, handler)
+			}
+			require.NoError(t, s.routeEvent(t, event, publisher, handler, nil))
+
+			require.Len(t, broker.messages, 2, test)
+			require.NotContains(t, broker.receive(t, 1)[0].Metadata, delay.DelayedUntilKey)
+			const hoursLeft = "idempotency_outbox_delayed where round(date_part('epoch', due_at - statement_timestamp()) / 3600)"
+			require.Equal(t, 1, s.count(t, hoursLeft+" = 10"), test)
+			require.Equal(t, 1, s.count(t, hoursLeft+" = 20"), test)
+		})
+	}
+}
+
+// crashAfterCommit is like routeEvent, but leaves the returned messages unpublished.
+func (s *service) crashAfterCommit(t *testing.T, event *message.Message, to message.Publisher, handler message.HandlerFunc) {
+	t.Helper()
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	orders := make(subscription, 1)
+	orders <- event
+	context.AfterFunc(ctx, func() { close(orders) })
+
+	router := message.NewDefaultRouter(nil)
+	idem, err := idempotency.New(s.store, idempotency.WithLogger(watermill.NopLogger{}))
+	require.NoError(t, err)
+	idem.Install(router)
+	router.AddHandler("remind", "orders", orders, "orders", crashing{Publisher: to, stop: stop}, handler)
+
+	require.NoError(t, router.Run(ctx))
+	require.Equal(t, 1, s.count(t, "idempotency_claim"))
+}
+
+// During a rollout, a message may be stored with WithDelays and forwarded without, or the reverse.
+func TestOnlyAServedDelayIsRemoved(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		with, without := []outbox.Option{outbox.WithDelays()}, []outbox.Option{}
+
+		for i, test := range []struct {
+			stores, forwards []outbox.Option
+			after            time.Duration
+			want             string
+		}{
+			{without, with, time.Hour, "1h0m0s"},
+			{without, with, -time.Hour, ""},
+			{without, without, -time.Hour, "-1h0m0s"},
+			{with, without, -time.Hour, ""},
+		} {
+			publisher := s.openPublisher(t, broker, test.stores...)
+			tx := s.begin(t)
+			require.NoError(t, publisher.Publish("labels", reminder(outbox.InTx(t.Context(), tx), test.after)))
+			require.NoError(t, tx.Commit())
+
+			s.startJob(t, broker, test.forwards...).end(t)
+
+			require.Equal(t, test.want, broker.receive(t, 1)[0].Metadata.Get(delay.DelayedForKey), i)
+		}
 	})
 }

@@ -9,11 +9,13 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
@@ -324,4 +326,75 @@ func TestDelaysNeedTheirPrivilegesAtStartup(t *testing.T) {
 		require.ErrorIs(t, open(), idempotency.ErrSetup, privilege)
 		s.exec(t, "grant "+privilege+" on {table}_delayed to "+role)
 	}
+}
+
+func TestDeadLetterSkipsItsDelayOnlyIfItCanNeverBeStored(t *testing.T) {
+	t.Parallel()
+	s, broker, log := setup(t), newBroker(), &logtest.Log{}
+	publisher := s.openPublisher(t, broker, outbox.WithDelays(), outbox.WithLogger(log.Logger()))
+	fail := func(*message.Message) ([]*message.Message, error) { return nil, errPaper }
+	poison := func(change func(*message.Message), others ...*message.Message) error {
+		return s.route(t, publisher, fail, func(msg *message.Message) error {
+			msg.Metadata.Set("handler_poisoned", "remind")
+			delay.Message(msg, delay.For(time.Hour))
+			change(msg)
+			return publisher.Publish("orders", append([]*message.Message{msg}, others...)...)
+		})
+	}
+	spoil := func(msg *message.Message) { msg.Metadata.Set("binary", "\xff") }
+
+	finished := s.begin(t)
+	require.NoError(t, finished.Rollback())
+	require.NoError(t, poison(func(msg *message.Message) { msg.SetContext(outbox.InTx(msg.Context(), finished)) }))
+	require.Equal(t, 1, s.count(t, "idempotency_outbox_delayed where envelope not like '%republished%'"))
+
+	ordinary := reminder(t.Context(), time.Hour)
+	spoil(ordinary)
+	require.ErrorContains(t, publisher.Publish("orders", ordinary), "not UTF-8")
+	require.ErrorContains(t, poison(spoil, reminder(t.Context(), time.Hour)), "not UTF-8")
+
+	s.exec(t, "alter table {table}_delayed add constraint broken check (false) not valid")
+	require.ErrorContains(t, poison(func(*message.Message) {}), "broken")
+	require.Empty(t, broker.messages)
+
+	broker.refuse = func(*message.Message) error { return errors.New("the broker is down") }
+	require.ErrorContains(t, poison(spoil), "the broker is down")
+	require.Len(t, log.With("ERROR", "delayed dead letter", "not UTF-8"), 1)
+}
+
+func TestDelayedMessageIsStoredDuringAShutdown(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		publisher := s.startJob(t, gochannel.NewGoChannel(gochannel.Config{}, nil), outbox.WithDelays())
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+
+		// A closed GoChannel refuses even an empty list of messages.
+		publisher.end(t)
+		pass(2 * outbox.LogAfter)
+
+		require.NoError(t, publisher.Publish("labels", reminder(ctx, time.Hour)))
+		require.Equal(t, 1, s.delayed(t))
+		require.Len(t, publisher.log.With("does not forward"), 1)
+	})
+}
+
+func TestDelayedTableIsCreatedNextToItsOutbox(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	config := pgtest.Config(t, 2)
+	newer := pgtest.Schema(t)
+	config.ConnConfig.RuntimeParams["search_path"] = newer + "," + s.schema
+	db := openDB(t, pgtest.Open(t, config))
+
+	// The service has already run at a time when the first schema didn't exist.
+	s.exec(t, "drop schema "+newer)
+	require.NoError(t, outbox.Migrate(t.Context(), db))
+	s.exec(t, "create schema "+newer)
+
+	_, err := outbox.OpenPublisher(t.Context(), db, newBroker(), outbox.WithDelays())
+
+	require.NoError(t, err)
+	require.Zero(t, s.delayed(t))
 }

@@ -42,5 +42,23 @@ func TestStoreLocationFollowsAFailover(t *testing.T) {
 		_, err = m.locate(ctx, tx)
 		require.NoError(t, err)
 		require.Equal(t, "c:3306/1", locateOn("c"))
+
+		// A failed query is reported, and leaves nothing behind for the next event.
+		<-time.After(storeLocationLifetime)
+		server.Answer(goldentest.Answers{"select @@hostname": {errReplica}})
+		_, err = m.locateInsert(ctx, tx)
+		require.ErrorIs(t, err, errReplica)
+		require.Equal(t, "d:3306/1", locateOn("d"))
+
+		// Steady traffic doesn't extend a result's life.
+		<-time.After(storeLocationLifetime / 2)
+		require.Equal(t, "d:3306/1", locateOn("e"))
+		<-time.After(storeLocationLifetime / 2)
+		require.Equal(t, "e:3306/1", locateOn("e"))
+
+		// The user's own transactions may come from any pool.
+		ctx = t.Context()
+		require.Equal(t, "f:3306/1", locateOn("f"))
+		require.Equal(t, "g:3306/1", locateOn("g"))
 	})
 }

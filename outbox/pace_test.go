@@ -11,6 +11,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -101,3 +102,74 @@ func TestNextPollComesEarlyAfterABacklog(t *testing.T) {
 		require.Greater(t, trace.statements.Load(), before)
 	})
 }
+
+func TestPauseDependsOnlyOnTheLastPass(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, broker := setup(t), newBroker()
+		broker.refuse = func(*message.Message) error {
+			<-time.After(time.Millisecond)
+			return nil
+		}
+		s.storeQuietly(t, make([]string, 20)...)
+		s.traced(t, &tracer{}, order).forward(t, broker)
+		pass(0)
+
+		// The next messages arrive just as each pass begins. The pause includes the time for sending.
+		for _, step := range []struct {
+			found, next int
+			pause       time.Duration
+		}{{20, 19, 60 * time.Millisecond}, {19, 20, outbox.PollInterval}, {20, 1, 60 * time.Millisecond}, {1, 0, 2 * time.Millisecond}} {
+			s.storeQuietly(t, make([]string, step.next)...)
+
+			pass(step.pause)
+
+			require.Len(t, broker.messages, step.found, step)
+			broker.receive(t, step.found)
+		}
+	})
+}
+
+func TestSlowKeyAddsNoPausesForOthers(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		broker.refuse = func(msg *message.Message) error {
+			if len(msg.Payload) > 0 {
+				<-time.After(10 * time.Millisecond)
+			}
+			return nil
+		}
+		s.publish(t, append(make([]string, 205), "slow")...)
+
+		s.traced(t, &tracer{}, byPayload).forward(t, broker)
+
+		pass(0)
+		require.Len(t, broker.messages, 205)
+		pass(10 * time.Millisecond)
+		require.Zero(t, s.waiting(t), "the last run's end starts a poll")
+	})
+}
+
+// With this many keys waiting, the forwarder puts off its next scan, which therefore stays overdue.
+func TestSaturatedForwarderWaitsBetweenPolls(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		broker.refuse = func(*message.Message) error {
+			<-time.After(time.Second)
+			return nil
+		}
+		s.publish(t, numberedPayloads(400)...)
+		trace := &tracer{before: func(context.Context, string) { <-time.After(time.Millisecond) }}
+		s.traced(t, trace, byPayload).forward(t, broker)
+		pass(outbox.PollInterval)
+		trace.transactions.Store(0)
+
+		pass(3 * outbox.PollInterval)
+
+		require.LessOrEqual(t, trace.transactions.Load(), int64(3))
+	})
+}
+
+var byPayload = outbox.WithKey(func(_ string, msg *message.Message) string { return string(msg.Payload) })

@@ -11,6 +11,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -300,5 +301,25 @@ func TestShutdownForwardsOnlyDueMessages(t *testing.T) {
 		require.Len(t, broker.messages, 20)
 		require.Equal(t, 1, s.delayed(t))
 		require.Empty(t, publisher.log.All())
+	})
+}
+
+func TestShutdownLeavesDueMessagesThatCannotGoOut(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		lossy := s.startJob(t, gochannel.NewGoChannel(gochannel.Config{}, nil), outbox.WithDelays())
+		safe := s.startJob(t, broker, outbox.WithDelays())
+		s.storeBurst(t, 2)
+		s.exec(t, `alter table {table} add check (payload <> 'bad');
+			update {table}_delayed set due_at = '2000-01-02';
+			update {table}_delayed set envelope = 'bad' where id = (select min(id) from {table}_delayed)`)
+
+		lossy.end(t)
+		require.Equal(t, 2, s.delayed(t))
+
+		safe.end(t)
+		require.Len(t, broker.messages, 1)
+		require.Len(t, safe.log.With("ERROR", "1 rejected"), 1)
 	})
 }
