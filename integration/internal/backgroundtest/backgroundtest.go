@@ -15,6 +15,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -31,6 +32,10 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	t.Helper()
 	drivers.WithWAL().Run(t, simulated(dbtest.Scenarios{
 		"IdleHandlersSharePolls":       testIdleHandlersSharePolls,
+		"OutageResumesNoHandler":       testOutageResumesNoHandler,
+		"PollsMatchDirectLookups":      testPollsMatchDirectLookups,
+		"JobsNeedFreshResults":         testJobsNeedFreshResults,
+		"ParkingPollHidesNothing":      testParkingPollHidesNothing,
 		"PauseTakesOneInterval":        testPauseTakesOneInterval,
 		"DeadConnectionHidesNoPause":   testDeadConnectionHidesNoPause,
 		"SlowPollStillSeesAPause":      testSlowPollStillSeesAPause,
@@ -118,6 +123,15 @@ func (s *service) send(t *testing.T, n int, eventID string) {
 		require.NoError(t, s.broker.Publish(name(i), message.NewMessage(eventID, nil)))
 	}
 	<-time.After(time.Millisecond)
+}
+
+// beginRound waits until every job is a moment into a new round of polls.
+func beginRound() {
+	<-time.After(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute + time.Millisecond)))
+}
+
+func freshPoll(t *testing.T, interval time.Duration) context.Context {
+	return background.WithPoll(t.Context(), background.NewFreshPoll(interval))
 }
 
 func name(i int) string { return fmt.Sprintf("handler-%02d", i) }

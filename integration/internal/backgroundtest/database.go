@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -14,13 +15,17 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-// database is a store whose statements can be counted and delayed.
+var errOutage = errors.New("the database is down")
+
+// database is a store whose statements can be counted, delayed and made to fail.
 type database struct {
 	*sqlstore.Store
 
@@ -33,6 +38,14 @@ type database struct {
 	admin *sql.DB
 
 	statements atomic.Int64
+	rowsRead   atomic.Int64
+
+	// matches counts the statements that have the words given to [database.slowDown].
+	matches atomic.Int64
+
+	// refusesMatches fails those statements, and losesRows fails all queries while they're being read.
+	refusesMatches atomic.Bool
+	losesRows      atomic.Bool
 
 	// losesNextPoll makes the next statement about pauses hang, in a driver that ignores the context.
 	losesNextPoll atomic.Bool
@@ -79,6 +92,23 @@ func (db *database) watch(period time.Duration) (statements, connections int) {
 	return int(db.statements.Load()), db.takeMostInUse()
 }
 
+// count returns the number of statements in the coming period that have the word.
+func (db *database) count(period time.Duration, word string) int {
+	db.slowDown(0, word)
+	db.matches.Store(0)
+	<-time.After(period)
+	return int(db.matches.Load())
+}
+
+// refusing calls fn while each statement that has all the words fails.
+func (db *database) refusing(fn func(), words ...string) {
+	db.slowDown(0, words...)
+	db.refusesMatches.Store(true)
+	defer db.refusesMatches.Store(false)
+
+	fn()
+}
+
 func (db *database) takeMostInUse() int {
 	db.mu.Lock()
 	defer db.mu.Unlock()
@@ -88,8 +118,8 @@ func (db *database) takeMostInUse() int {
 	return most
 }
 
-// note counts a statement and returns its delay.
-func (db *database) note(statement string) time.Duration {
+// note counts a statement and returns its delay or its error.
+func (db *database) note(statement string) (time.Duration, error) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 
@@ -98,10 +128,15 @@ func (db *database) note(statement string) time.Duration {
 
 	for _, word := range db.delayed {
 		if !strings.Contains(statement, word) {
-			return 0
+			return 0, nil
 		}
 	}
-	return db.delay
+
+	db.matches.Add(1)
+	if db.refusesMatches.Load() {
+		return 0, errOutage
+	}
+	return db.delay, nil
 }
 
 // addClaims inserts n claims that are at least age old, each with a time of its own.
@@ -117,6 +152,13 @@ func (db *database) addClaims(subscriberID, topic string, n int, age time.Durati
 		rows[i] = fmt.Sprintf("('%s', '%s-%d', '%[2]s', '%[4]s')", subscriberID, topic, i, at)
 	}
 	db.exec("insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at) values " + strings.Join(rows, ","))
+}
+
+// pause pauses a handler, and returns the key of its pause.
+func (db *database) pause(subscriberID string) idempotency.Key {
+	key := idempotency.Key(pause.Key(subscriberID))
+	require.NoError(db.t, stores.Commit(db.t.Context(), db, idempotency.Claim{Key: key}))
+	return key
 }
 
 func (db *database) exec(statement string) {
@@ -144,28 +186,53 @@ func (c conn) BeginTx(ctx context.Context, options driver.TxOptions) (driver.Tx,
 }
 
 func (c conn) ExecContext(ctx context.Context, text string, args []driver.NamedValue) (driver.Result, error) {
-	if !c.delay(ctx, text, args) {
-		return nil, ctx.Err()
+	if err := c.delay(ctx, text, args); err != nil {
+		return nil, err
 	}
 	return c.Conn.(driver.ExecerContext).ExecContext(ctx, text, args)
 }
 
 func (c conn) QueryContext(ctx context.Context, text string, args []driver.NamedValue) (driver.Rows, error) {
-	if !c.delay(ctx, text, args) {
-		return nil, ctx.Err()
+	if err := c.delay(ctx, text, args); err != nil {
+		return nil, err
 	}
-	return c.Conn.(driver.QueryerContext).QueryContext(ctx, text, args)
+
+	inner, err := c.Conn.(driver.QueryerContext).QueryContext(ctx, text, args)
+	if err != nil {
+		return nil, err
+	}
+	return result{Rows: inner, db: c.db}, nil
 }
 
-// delay holds a statement back, and reports whether it may still run. It avoids timers that are due
-// at once, because concurrent ones can crash the race detector under a simulated clock.
-func (c conn) delay(ctx context.Context, text string, args []driver.NamedValue) bool {
+// delay holds a statement back, and returns an error if it must not run. It avoids timers that are
+// due at once, because concurrent ones can crash the race detector under a simulated clock.
+func (c conn) delay(ctx context.Context, text string, args []driver.NamedValue) error {
 	statement := fmt.Sprint(text, args)
 	if strings.Contains(statement, pause.Prefix) && c.db.losesNextPoll.Swap(false) {
 		<-time.After(time.Minute)
-		return false
+		return ctx.Err()
 	}
 
-	delay := c.db.note(statement)
-	return delay == 0 || wait.Sleep(ctx, delay)
+	delay, err := c.db.note(statement)
+	if delay > 0 && !wait.Sleep(ctx, delay) {
+		return ctx.Err()
+	}
+	return err
+}
+
+type result struct {
+	driver.Rows
+	db *database
+}
+
+func (r result) Next(values []driver.Value) error {
+	if r.db.losesRows.Load() {
+		return errOutage
+	}
+
+	err := r.Rows.Next(values)
+	if err == nil {
+		r.db.rowsRead.Add(1)
+	}
+	return err
 }
