@@ -86,6 +86,10 @@ func TestChangingKeyIsCaughtWhileItsEventWaitsForAnOutage(t *testing.T) {
 
 		require.EqualValues(t, 4, charges.Load())
 		require.Contains(t, s.awaitParked(parking.Stuck)[0].Error, "a new operation key")
+
+		s.retry(s.awaitParked(parking.Stuck)[0])
+		<-time.After(time.Minute)
+		require.EqualValues(t, 8, charges.Load(), "an operator's retry starts over")
 	})
 }
 

@@ -7,13 +7,17 @@ import (
 	"fmt"
 	mathrand "math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
 // deliverKeys delivers an event whose handler makes a call for each key, with the key in its request.
@@ -34,6 +38,17 @@ func (s *shop) deliverKeys(msg *message.Message, keys func() []string, result er
 }
 
 func randomKey() []string { return []string{rand.Text()} }
+
+// script returns the keys of one run after another, and then keeps returning those of the last.
+func script(runs ...string) func() []string {
+	return func() []string {
+		keys := strings.Fields(runs[0])
+		if len(runs) > 1 {
+			runs = runs[1:]
+		}
+		return keys
+	}
+}
 
 func shuffledKeys(prefix string, n int) (keys []string) {
 	for _, i := range mathrand.Perm(n) {
@@ -119,12 +134,140 @@ func TestChangingKeyAcrossDeliveries(t *testing.T) {
 		require.Len(t, s.charges, 10)
 	})
 
+	inBubble(t, "IsCaughtIfEachRedeliveryHasItsOwn", func(t *testing.T) {
+		s := openShop(t, idempotency.WithRetries(0))
+
+		for try := range 10 {
+			for _, id := range []string{"1", "2"} {
+				keys := func() []string { return []string{"deposit " + id, fmt.Sprint(id, "/", try)} }
+				require.Error(t, s.deliverKeys(order(id), keys, errPaper))
+			}
+		}
+
+		require.Len(t, s.charges, 2*5)
+	})
+
+	inBubble(t, "IsExcusedOnlyOnceByAHandlersFailure", func(t *testing.T) {
+		s := openShop(t)
+
+		for _, keys := range []func() []string{script("P-1"), randomKey, randomKey, randomKey} {
+			msg := order("1")
+			require.Error(t, s.deliverKeys(msg, keys, errPaper))
+			msg.Ack()
+		}
+
+		require.Len(t, s.charges, 1+3)
+	})
+
+	inBubble(t, "IsForgottenOnceTheEventSucceeds", func(t *testing.T) {
+		s := openShop(t)
+
+		for replay := range 10 {
+			require.NoError(t, s.deliverKeys(order("1"), script(fmt.Sprint(replay)), nil))
+			_, err := s.store.Forget(t.Context(), idempotency.Key{SubscriberID: "shipping", EventID: "1"})
+			require.NoError(t, err)
+		}
+
+		require.Len(t, s.charges, 10)
+	})
+
+	inBubble(t, "GetsMoreRerunsOnlyAsADeadLetter", func(t *testing.T) {
+		s, runs := openShop(t), 0
+		keys := func() []string { runs++; return []string{fmt.Sprint(runs)} }
+		runsOf := func(end func(*message.Message) bool) int {
+			msg, before := order("1"), runs
+			require.ErrorContains(t, s.deliverKeys(msg, keys, nil), "a new operation key")
+			end(msg)
+			return runs - before
+		}
+
+		require.Equal(t, 3+3*limits.SuspectRunsPerCall+limits.MaxSuspectRuns, runsOf((*message.Message).Nack))
+		require.Equal(t, 1, runsOf((*message.Message).Ack))
+		require.Equal(t, limits.MaxSuspectRuns, runsOf((*message.Message).Nack))
+
+		require.NoError(t, s.deliverKeys(order("1"), script("1 2 3"), nil), "the calls that were made keep their responses")
+		require.Len(t, s.charges, 3)
+	})
+
+	inBubble(t, "LeavesADeadLetterNoOldProof", func(t *testing.T) {
+		s, msg, runs := openShop(t), order("1"), 0
+		require.Error(t, s.deliverKeys(msg, func() []string { runs++; return []string{fmt.Sprint(runs)} }, nil))
+		msg.Ack()
+		runs = 0
+
+		// After one more call, the handler happens on a key that the first delivery has refused.
+		require.Error(t, s.deliverKeys(order("1"), func() []string {
+			if len(s.charges) > 3 {
+				return []string{"500"}
+			}
+			runs++
+			return []string{"new"}
+		}, nil))
+
+		require.Len(t, s.charges, 4)
+		require.Equal(t, limits.RunsBeforeLastUnprovenCall+1, runs)
+	})
+
 	inBubble(t, "LetsAReplayWithAStableKeySucceed", func(t *testing.T) {
 		s, msg := openShop(t), order("1")
 		require.Error(t, s.deliverKeys(msg, randomKey, nil))
 		msg.Ack()
 
 		require.NoError(t, s.deliverKeys(order("1"), func() []string { return []string{"P-1", "P-2"} }, nil))
+	})
+}
+
+func TestCallWaitsOnlyForMissingProof(t *testing.T) {
+	t.Parallel()
+	const patience = limits.RunsBeforeLastUnprovenCall
+
+	// Commas separate the runs. callsAfter lists the runs that lead to a call.
+	for name, test := range map[string]struct {
+		runs       string
+		callsAfter []int
+		isChanging bool
+	}{
+		"TwoUnusedCalls":          {"a, b, c", []int{1, 2, 3}, false},
+		"LastUnprovenCall":        {"a, b, c, d", []int{1, 2, 3, 4 + patience}, true},
+		"LatestCallIsAskedAgain":  {"a, b, c, d, c d", []int{1, 2, 3, 5}, false},
+		"DroppedCallIsAskedAgain": {"a, b, c, a d, e", []int{1, 2, 3, 4, 5 + patience}, true},
+		"KeyPrecedesLatestCall":   {"a, b, c, e, c d, e", []int{1, 2, 3, 5, 6}, true},
+		"EachCallRestartsTheWait": {"a, b, c, d, d, c d, e", []int{1, 2, 3, 6, 7 + patience}, true},
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			s, next, runs := openShop(t), script(strings.Split(test.runs, ",")...), 0
+			var callsAfter []int
+			s.answer = func(context.Context, int) error { callsAfter = append(callsAfter, runs); return nil }
+
+			err := s.deliverKeys(order("1"), func() []string { runs++; return next() }, nil)
+
+			require.Equal(t, test.callsAfter, callsAfter)
+			require.ErrorContains(t, err, fault.UnusedAnswerText)
+			require.Equal(t, test.isChanging, strings.Contains(err.Error(), fault.ChangingKeyText))
+			if test.isChanging {
+				require.ErrorContains(t, err, s.charges[1], "the error names the dropped calls")
+			}
+		})
+	}
+}
+
+func TestOtherCallWithTheSameRequestNeedsNoProof(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s, names := openShop(t), script("capture notify", "notify capture")
+
+		_, err := s.Middleware.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+			for _, name := range names() {
+				call := idempotency.Call[payment, receipt]{Name: name, Do: s.charge}
+				if _, err := call.Once(msg.Context(), "P-1", payment{"P-1"}); err != nil {
+					return nil, err
+				}
+			}
+			return nil, nil
+		})(order("1"))
+
+		require.NoError(t, err)
+		require.Len(t, s.charges, 2)
 	})
 }
 
