@@ -35,6 +35,9 @@ type faultyStore struct {
 	commit  func(ctx context.Context) error // instead of the commit
 	delete  func(keys []idempotency.Key) error
 	raw     any // what handlers get instead of a MemTx
+
+	// rolledBack supplies the error of each rollback.
+	rolledBack func() error
 }
 
 func (s *faultyStore) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
@@ -82,6 +85,14 @@ func (tx faultyTx) Commit(ctx context.Context, produced []*message.Message) erro
 		}
 	}
 	return tx.Tx.Commit(ctx, produced)
+}
+
+func (tx faultyTx) Rollback(ctx context.Context) error {
+	err := tx.Tx.Rollback(ctx)
+	if err != nil || tx.store.rolledBack == nil {
+		return err
+	}
+	return tx.store.rolledBack()
 }
 
 func (tx faultyTx) ClaimedAt() time.Time {

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
@@ -48,5 +49,34 @@ func TestWithdrawHasTimeForALargeBatch(t *testing.T) {
 
 		require.ErrorIs(t, err, idempotency.ErrTxEnded)
 		require.Equal(t, limits.MaxBatchEvents, store.forgotten)
+	})
+}
+
+// lockedStore has a claim that a lost session keeps locked.
+type lockedStore struct{ distantStore }
+
+func (*lockedStore) Claim(ctx context.Context, _ idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
+	<-ctx.Done()
+	return nil, nil, ctx.Err()
+}
+
+func TestOnlyTheFirstWaitForALostSessionIsShort(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := &lockedStore{}
+		e := (&handlertx.Levels{}).NewEventTx(idempotency.Key{}, &handlertx.Session{}, store, nil)
+		e.Expose()
+		e.NoteConnectionLost()
+
+		for _, want := range []time.Duration{time.Second, limits.CleanupTimeout, limits.CleanupTimeout} {
+			ctx, cancel := wait.Detached(t.Context())
+			start := time.Now()
+
+			err := e.Withdraw(ctx, store)
+			cancel()
+
+			require.ErrorIs(t, err, fault.ErrUnsettled)
+			require.Equal(t, want, time.Since(start))
+		}
 	})
 }

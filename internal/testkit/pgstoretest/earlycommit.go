@@ -142,6 +142,12 @@ func testEarlyCommitAndOutage(t *testing.T, open Open) {
 			e.execute(t, "drop trigger fail on {schema}.idempotency_claim")
 			e.requireHalfDone(t, e.deliver(t.Context(), nil))
 		},
+		"DoesNotWaitForATrigger": func(t *testing.T, e *earlyCommit) {
+			e.failDeletions(t, "raise_exception")
+
+			require.ErrorContains(t, e.deliver(t.Context(), commitAndFail), "delete its claim with Forget")
+			require.Empty(t, e.log.With("messages wait"))
+		},
 		"DoesNotWaitForAPrivilege": func(t *testing.T, e *earlyCommit) {
 			e.failDeletions(t, "insufficient_privilege")
 
