@@ -45,6 +45,24 @@ func TestWatchBesideOtherStatements(t *testing.T) {
 	require.Less(t, sampled, 2500)
 }
 
+// This test isn't parallel, because another test's watcher would make every operation a sample.
+func TestRefusalDoesNotDependOnSampling(t *testing.T) {
+	w := seasoned()
+
+	for range 200 {
+		w.Watch(nil, func() {
+			// A search that finds no handler makes the sampling skip the next operations.
+			isJobRefused := make(chan bool)
+			go func() { isJobRefused <- unjoined.RefuseMessage() }()
+
+			require.False(t, <-isJobRefused)
+			require.True(t, unjoined.RefuseMessage())
+		}, func(miss handlerctx.Miss, _ string) {
+			require.Equal(t, handlerctx.RefusedWithoutContext, miss)
+		})
+	}
+}
+
 // BenchmarkWatch measures the cost for a correct handler.
 func BenchmarkWatch(b *testing.B) {
 	w := seasoned()

@@ -1,0 +1,98 @@
+package idempotency_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/components/delay"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+)
+
+// The outbox relies on these answers to treat a copy of an event differently from a new message.
+func TestPublishedMessageIsTracedToItsEvent(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := setupBatching(t)
+		var found []string
+		trace := func(ctx context.Context) error {
+			handler := handlerctx.Origin(ctx)
+			_, isOwn := handler.OwnEventID("orders", order(handler.Key.EventID))
+			_, isOwnElsewhere := handler.OwnEventID("labels", order(handler.Key.EventID))
+			_, isOtherOwn := handler.OwnEventID("orders", order("other"))
+			inherited := delays.Inherited(message.NewMessageWithContext(ctx, "", nil))
+
+			if isOwn && !isOwnElsewhere && !isOtherOwn {
+				b.mu.Lock()
+				defer b.mu.Unlock()
+				found = append(found, handler.Key.EventID+":"+inherited.For)
+			}
+			return nil
+		}
+		b.then = func(msgs []*message.Message) (err error) {
+			for _, msg := range msgs {
+				delay.Message(msg, delay.For(time.Hour))
+				err = errors.Join(err, trace(msg.Context()), idempotency.AfterCommit(msg.Context(), trace))
+			}
+			return err
+		}
+		msgs := orders("a", "b")
+		delay.Message(msgs[0], delay.For(time.Second))
+		delay.Message(msgs[1], delay.For(2*time.Second))
+
+		b.together(msgs...)
+
+		require.Equal(t, []string{"lone", "a b"}, b.called())
+		require.ElementsMatch(t, []string{"lone:", "lone:", "a:1s", "a:1s", "b:2s", "b:2s"}, found)
+	})
+}
+
+func TestOnlyTheHandlersOwnCopyIsReportedAsRepublished(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := setup(t, subscriber)
+		reports := func(subscriberID, eventID, payload string) int {
+			msg := order("1")
+			msg.Payload = []byte(payload)
+			event.MarkRepublished(msg.Metadata, event.Key{SubscriberID: subscriberID, EventID: eventID})
+			_, _ = b.Middleware.Middleware(createLabel)(msg)
+			return len(b.logs.With("was published to topic"))
+		}
+
+		require.Zero(t, reports("shipping", "1", "same"), "a copy that is processed isn't lost")
+		require.Zero(t, reports("billing", "1", "same"))
+		require.Zero(t, reports("shipping", "2", "same"), "the mark was copied from another event")
+		require.Zero(t, reports("shippin", "g1", "same"))
+		require.Equal(t, 1, reports("shipping", "1", "same"))
+		require.Equal(t, 2, reports("shipping", "1", "changed"))
+		require.Contains(t, b.outcomes(), idempotency.Conflict)
+	})
+}
+
+func TestReturnedDelayIsNotCheckedWithoutInstall(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b, r, labels := setup(t), newRouter(t), &topic{}
+		r.AddMiddleware(b.Middleware.Middleware)
+		in := make(eagerSubscriber)
+		r.AddHandler("shipping", "orders", in, "labels", labels, func(*message.Message) ([]*message.Message, error) {
+			returned := label("1")
+			returned.Metadata.Set(delay.DelayedUntilKey, "tomorrow")
+			return []*message.Message{returned}, nil
+		})
+		r.start(t)
+
+		in <- order("1")
+		wait(time.Minute)
+
+		require.Len(t, labels.messages, 1)
+	})
+}
