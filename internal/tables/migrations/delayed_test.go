@@ -34,6 +34,9 @@ func TestDelayedTableIsWrittenOnceAndOnlyOnRequest(t *testing.T) {
 		}
 		want := []string{"outbox", "delayed_outbox", "outbox_delayed", "mail_outbox", "mail_outbox_delayed"}
 		require.Equal(t, want, created)
+
+		config.AddOutboxWithDelays("Mail")
+		require.ErrorContains(t, WriteAll(dir, dialect, config), `invalid name "Mail"`)
 	}
 }
 

@@ -65,7 +65,8 @@ func TestDelayedTableJoinsAnOutboxLaterOnTheSearchPath(t *testing.T) {
 func TestRowSecurityOnDelayedTableIsReportedOnlyByItsOutbox(t *testing.T) {
 	t.Parallel()
 	s := newStandIn(t, `alter table idempotency_outbox_delayed enable row level security;
-		create policy some_rows on idempotency_outbox_delayed using (id > 0)`)
+		create policy some_rows on idempotency_outbox_delayed using (id > 0);
+		alter table idempotency_billing_outbox enable row level security`)
 	var log logtest.Log
 
 	_, err := postgres.New(t.Context(), s.pool, postgres.WithLogger(log.Logger()))
