@@ -25,6 +25,20 @@ func TestFailedMySQLRestoreRollsBack(t *testing.T) {
 	require.Equal(t, []string{"begin", "rollback"}, server.executed)
 }
 
+// The level has to be explicit, since a server's default may be Read Committed.
+func TestFailedMySQLReadEndsItsSnapshot(t *testing.T) {
+	t.Parallel()
+
+	server := &fakeMySQL{}
+	m := server.open(t)
+	m.tables = []mysqlTable{{name: "stock", columnList: "`n`"}}
+
+	_, err := m.read()
+
+	require.ErrorIs(t, err, errUnreadableTable)
+	require.Equal(t, []string{"begin Repeatable Read", "rollback"}, server.executed)
+}
+
 func TestKillingMySQLSessionsPausesAndGivesUp(t *testing.T) {
 	t.Parallel()
 
@@ -45,6 +59,7 @@ var errUnreadableTable = errors.New("the table cannot be read")
 type fakeMySQL struct {
 	driver.Connector
 	driver.Conn
+	driver.Tx
 
 	// sessionPolls is how many more times the process list contains a session.
 	sessionPolls int
@@ -62,6 +77,16 @@ func (f *fakeMySQL) open(t *testing.T) *mysql {
 
 func (f *fakeMySQL) Connect(context.Context) (driver.Conn, error) { return f, nil }
 func (f *fakeMySQL) Close() error                                 { return nil }
+
+func (f *fakeMySQL) BeginTx(_ context.Context, options driver.TxOptions) (driver.Tx, error) {
+	f.executed = append(f.executed, "begin "+sql.IsolationLevel(options.Isolation).String())
+	return f, nil
+}
+
+func (f *fakeMySQL) Rollback() error {
+	f.executed = append(f.executed, "rollback")
+	return nil
+}
 
 func (f *fakeMySQL) ExecContext(_ context.Context, query string, _ []driver.NamedValue) (driver.Result, error) {
 	f.executed = append(f.executed, query)

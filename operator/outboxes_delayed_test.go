@@ -2,6 +2,7 @@ package operator_test
 
 import (
 	"context"
+	"net/http"
 	"path"
 	"strings"
 	"testing"
@@ -17,22 +18,35 @@ import (
 	"github.com/watermill-idempotency/idempotency/shards"
 )
 
+const highlightedOutboxes = `class="card open">\s*<h2>Outboxes`
+
 func TestWaitingDelayedMessagesNeedNoAttention(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
 
 	s.Delay(t, 0, "now()")
 	require.Regexp(t, `\nidempotency_outbox_delayed +0 delayed messages +-\n`, s.run(t, "status"))
+	for _, query := range []string{"?event=reminder/1", "?outbox=idempotency_outbox"} {
+		require.NotContains(t, s.get(t, query), "Delayed messages cannot be looked up", query)
+	}
 
 	s.Delay(t, 1, "'9998-12-31 23:59:59Z'")
 	require.Regexp(t, `1 delayed message +9998-12-31 23:59:59 UTC, in 2.9 million days`, s.run(t, "status"))
 
-	s.Delay(t, 10_000, "now() - interval '1 minute'")
+	s.Delay(t, 9998, "now() - interval '1 minute'")
+	require.Regexp(t, `_delayed +9,999 delayed messages`, s.run(t, "status"))
+
+	s.Delay(t, 2, "now()")
 	out := s.run(t, "status")
 	require.Contains(t, out, "Nothing here needs you")
 	require.Regexp(t, `\nidempotency_outbox +0 messages`, out)
 	require.Regexp(t, `at least 10,000 delayed messages .* UTC, \d minutes? ago`, out)
 	require.NotContains(t, s.run(t, "event", "order/1"), "idempotency_outbox_delayed")
+	require.NotRegexp(t, "overdue|cannot be read", out)
+
+	page := s.get(t, "")
+	require.Contains(t, page, "_delayed <small>at least 10,000 delayed messages")
+	require.NotRegexp(t, highlightedOutboxes, page)
 }
 
 func TestOverdueDelayedMessagesNeedAttention(t *testing.T) {
@@ -47,6 +61,7 @@ func TestOverdueDelayedMessagesNeedAttention(t *testing.T) {
 		require.NotContains(t, out, "Discard that message")
 	}
 	require.Contains(t, s.run(t, "event", "order/1"), "overdue by 2 hours")
+	require.Regexp(t, highlightedOutboxes+`(?s).*_delayed <small class="warm">3 delayed`, s.get(t, ""))
 
 	s.BlockOutbox(t, "large")
 	require.Contains(t, s.run(t, "status"), "1 thing needs you", "one blocked outbox counts twice")
@@ -60,6 +75,11 @@ func TestFailedLookupsMentionDelayedMessages(t *testing.T) {
 	for _, query := range []string{"?event=reminder/1", "?outbox=idempotency_outbox", "?outbox=idempotency_outbox_delayed"} {
 		require.Contains(t, s.get(t, query), "Delayed messages cannot be looked up", query)
 	}
+
+	// An unrelated outbox that can't be read hides neither the result nor the hint.
+	s.Exec(t, `create table idempotency_broken_outbox as select 'a' as "offset", '' as metadata, now() as created_at`)
+	require.Contains(t, s.get(t, "?outbox=idempotency_outbox"), "Delayed messages cannot be looked up")
+	s.Exec(t, "drop table idempotency_broken_outbox")
 
 	_, err := s.answer(t, "yes\n", "discard-outbox", "idempotency_outbox_delayed", "1")
 	require.Error(t, err)
@@ -89,6 +109,8 @@ func TestUnreadableDelayedMessagesMakeTheStatusIncomplete(t *testing.T) {
 
 	require.Contains(t, out, "This page is incomplete")
 	require.Regexp(t, `(?s)idempotency_outbox +0 messages.*idempotency_outbox_delayed +cannot be read.*has SELECT`, out)
+	require.Regexp(t, highlightedOutboxes+`(?s).*has SELECT.*_delayed <small class="warm">cannot be read`,
+		serve(t, operator.Handler(s.Store, anybody), http.MethodGet, ""))
 
 	// A role for monitoring doesn't have to see the payloads.
 	exec("grant select (id, due_at) on idempotency_outbox_delayed to {name}")
