@@ -112,7 +112,7 @@ func testUsesTheDatabaseClock(t *testing.T, d dbtest.Driver) {
 		s.Exec(t, "delete from "+delayedTable)
 		s.delay(t, due)
 
-		for late, want := range map[time.Duration]bool{299 * time.Second: false, 301 * time.Second: true} {
+		for late, want := range map[time.Duration]bool{299 * time.Second: false, 300 * time.Second: true} {
 			got := s.at(t, due.Add(late), zone).status(t, outboxTable)
 
 			require.Equal(t, due, got.Delayed.NextDue.UTC(), zone)
