@@ -84,7 +84,6 @@ func TestBookmarkHidesNoMessage(t *testing.T) {
 	t.Parallel()
 	stepByStep(t, func(t *testing.T, s *stepper) {
 		s.pool.Rewrite(ignoreCheckpoints)
-		ctx := t.Context()
 		const insertTwo = `insert into {table} ("offset", uuid, transaction_id)
 			select generate_series(1, 2), '', pg_current_xact_id()`
 
@@ -100,7 +99,7 @@ func TestBookmarkHidesNoMessage(t *testing.T) {
 			"running move": func() {
 				s.reset(t, "a")
 				late := s.begin(t, "select setval('{table}_offset_seq', 1, false)")
-				require.NoError(t, errorOf(s.delayed.move(ctx, late, []int64{1})))
+				require.NoError(t, errorOf(s.delayed.move(t.Context(), late, []int64{1})))
 				require.Zero(t, s.first(t))
 				require.NoError(t, late.Commit())
 			},
@@ -110,10 +109,10 @@ func TestBookmarkHidesNoMessage(t *testing.T) {
 			},
 			"rolled back delete": func() {
 				s.exec(t, insertTwo)
-				require.Error(t, s.transact(ctx, func(conn *sql.Conn) error {
-					require.NoError(t, execute(ctx, conn, s.pg.expand("delete from {table}")))
-					require.NoError(t, errorOf(s.pg.firstOffset(ctx, conn)))
-					return execute(ctx, conn, rewritetest.Failure)
+				require.Error(t, s.transact(t.Context(), func(conn *sql.Conn) error {
+					require.NoError(t, execute(t.Context(), conn, s.pg.expand("delete from {table}")))
+					require.NoError(t, errorOf(s.pg.firstOffset(t.Context(), conn)))
+					return execute(t.Context(), conn, rewritetest.Failure)
 				}))
 			},
 			"rewound sequence": func() { s.exec(t, "select setval('{table}_offset_seq', 9);"+insertOldRow) },
@@ -124,7 +123,7 @@ func TestBookmarkHidesNoMessage(t *testing.T) {
 
 			hide()
 
-			hasMessages, err := s.hasMessages(ctx)
+			hasMessages, err := s.hasMessages(t.Context())
 			require.True(t, hasMessages || errors.Is(err, errStaleBookmark), "%s: %v", name, err)
 			require.Equal(t, 1, s.first(t), name)
 		}

@@ -23,6 +23,7 @@ func TestPublishedMessageIsTracedToItsEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := setupBatching(t)
 		var found []string
+		//nolint:contextcheck // OwnEventID takes its context from the message.
 		trace := func(ctx context.Context) error {
 			handler := handlerctx.Origin(ctx)
 			_, isOwn := handler.OwnEventID("orders", order(handler.Key.EventID))

@@ -92,8 +92,8 @@ func (o *rewrittenOutbox) open(t *testing.T, opts ...outbox.Option) *outbox.Publ
 }
 
 // start returns a publisher that has just made its first poll.
-func (o *rewrittenOutbox) start(t *testing.T, opts ...outbox.Option) *outbox.Publisher {
-	publisher := o.open(t, opts...)
+func (o *rewrittenOutbox) start(t *testing.T) *outbox.Publisher {
+	publisher := o.open(t)
 	publisher.Start(t.Context(), nil)
 	synctest.Wait()
 	return publisher

@@ -100,8 +100,8 @@ func testRetentionTakesTurns(t *testing.T, d dbtest.Driver) {
 
 			select {
 			case <-ctx.Done():
-			case <-other:
-				problem = "ran beside another purge"
+			case err := <-other:
+				problem = fmt.Sprint("ran beside another purge, which returned ", err)
 			case <-time.After(time.Minute):
 				problem = "kept another purge waiting"
 			}
