@@ -13,6 +13,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
@@ -201,6 +202,28 @@ func testDelaysNeedTheirTable(t *testing.T, d dbtest.Driver) {
 	})
 
 	require.ErrorIs(t, err, errRefused)
+}
+
+// Converting the outbox's size column is optional, but an outage during that step must fail Migrate.
+func testSizeColumnOutage(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	require.NoError(t, outbox.Migrate(t.Context(), db.admin))
+	var log logtest.Log
+	migrate := func() error { return outbox.Migrate(t.Context(), db.pool, outbox.WithLogger(log.Logger())) }
+	failStep := failing("like 'size'", db.timeout())
+
+	_, err := db.during(failStep, migrate)
+	require.NoError(t, err, "the database still responds")
+
+	_, err = db.during(func(ctx context.Context, query string) (string, error) {
+		if query == ping {
+			return "", db.timeout()
+		}
+		return failStep(ctx, query)
+	}, migrate)
+
+	require.ErrorIs(t, err, tables.ErrUnavailable)
+	require.Len(t, log.With("may refuse a dump"), 1, "only the first call warns")
 }
 
 func testHiddenCatalog(t *testing.T, d dbtest.Driver) {

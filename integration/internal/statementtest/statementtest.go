@@ -25,6 +25,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"Upgrade":      testUpgrade,
 		"DelayedStats": testDelayedStats,
 	})
+	drivers.Only("MySQL SQLite").Run(t, dbtest.Scenarios{"WithdrawalIsRetried": simulated(testWithdrawalIsRetried)})
 	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{
 		"SkippedSchema": testSkippedSchema,
 		"OutboxOnCitus": testOutboxOnCitus,
@@ -34,6 +35,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	drivers.Only("MySQL").Run(t, dbtest.Scenarios{
 		"HiddenCatalog":    testHiddenCatalog,
 		"ClaimWithQuery":   testClaimWithQuery,
+		"SizeColumnOutage": simulated(testSizeColumnOutage),
 		"StatsFollowPlans": testStatsFollowPlans,
 	})
 	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"StatsOfManyClaims": testStatsOfManyClaims})
