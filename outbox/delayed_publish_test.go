@@ -328,6 +328,32 @@ func TestDelaysNeedTheirPrivilegesAtStartup(t *testing.T) {
 	}
 }
 
+// Both copies have the handler's context, event ID and topic, but only the handler's own is a mistake.
+func TestDeadLetterIsNotMarkedAsRepublished(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		publisher, tx := s.openPublisher(t, broker), s.begin(t)
+		var copied *message.Message
+		fail := func(msg *message.Message) ([]*message.Message, error) {
+			copied = msg.Copy()
+			copied.SetContext(outbox.InTx(msg.Context(), tx))
+			return nil, errors.Join(errPaper, publisher.Publish("orders", copied))
+		}
+
+		require.NoError(t, s.route(t, publisher, fail, func(*message.Message) error {
+			copied.Metadata.Set("handler_poisoned", "remind")
+			return publisher.Publish("orders", copied)
+		}))
+		require.NoError(t, tx.Commit())
+
+		require.Equal(t, 2, s.waiting(t))
+		s.forward(t, broker)
+		require.Contains(t, await.Receive(t, broker.messages).Metadata, "idempotency_republished")
+		require.NotContains(t, await.Receive(t, broker.messages).Metadata, "idempotency_republished")
+	})
+}
+
 func TestDeadLetterSkipsItsDelayOnlyIfItCanNeverBeStored(t *testing.T) {
 	t.Parallel()
 	s, broker, log := setup(t), newBroker(), &logtest.Log{}

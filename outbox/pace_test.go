@@ -130,6 +130,29 @@ func TestPauseDependsOnlyOnTheLastPass(t *testing.T) {
 	})
 }
 
+func TestPauseCountsFromTheStartOfAScan(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		slowScan := outbox.WithKey(func(_ string, msg *message.Message) string {
+			if string(msg.Payload) == "slow" {
+				<-time.After(outbox.PollInterval / 2)
+			}
+			return ""
+		})
+		s.storeQuietly(t, "slow")
+		s.traced(t, &tracer{}, slowScan).forward(t, broker)
+		pass(0)
+		s.storeQuietly(t, "next")
+
+		pass(outbox.PollInterval - time.Millisecond)
+		require.Len(t, broker.messages, 1)
+
+		pass(time.Millisecond)
+		require.Len(t, broker.messages, 2)
+	})
+}
+
 func TestSlowKeyAddsNoPausesForOthers(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {

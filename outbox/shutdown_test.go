@@ -240,6 +240,29 @@ func TestShutdownWaitsForNoLaterMessage(t *testing.T) {
 	})
 }
 
+// A scan finds a backlog while the last message of the drain is in flight, so the next polls all
+// have a run to start.
+func TestShutdownWaitsForNoLaterBacklog(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		broker.refuse = func(*message.Message) error {
+			if len(broker.messages) == 0 {
+				s.storeQuietly(t, make([]string, 105)...)
+				<-time.After(outbox.PollInterval * 3 / 2)
+			}
+			return nil
+		}
+		job := s.startJob(t, broker, byPayload)
+		s.storeQuietly(t, "")
+
+		job.end(t)
+
+		require.NotEmpty(t, broker.messages)
+		require.Positive(t, s.waiting(t), "the drain went on until the table was empty")
+	})
+}
+
 func TestShutdownBesideABadBroker(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
