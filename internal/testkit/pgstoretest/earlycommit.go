@@ -30,6 +30,7 @@ func newEarlyCommit(t *testing.T, open Open) *earlyCommit {
 	t.Helper()
 	e := &earlyCommit{}
 	config := pgtest.Config(t, 2)
+	pgtest.LoseCancelRequests(config)
 	e.network.Upstream = config.ConnConfig.DialFunc
 	config.ConnConfig.DialFunc = e.network.DialContext
 	e.suite = setup(t, open, config)
@@ -172,8 +173,9 @@ func testEarlyCommitOutlivesItsConnection(t *testing.T, open Open) {
 	_, err = blocker.Exec(t.Context(), "select "+lock)
 	require.NoError(t, err)
 
-	// The script ignores the cancel request that pgx sends for a broken connection.
-	script := "do $$ begin loop begin perform " + lock + "; exit; exception when query_canceled then end; end loop; end $$; commit"
+	// The server must not notice the broken connection, however long the test takes.
+	const ignoreClient = "select set_config(name, '0', true) from pg_settings where name = 'client_connection_check_interval'"
+	script := ignoreClient + "; select " + lock + "; commit"
 	result := make(chan error, 1)
 	go func() {
 		result <- e.deliver(t.Context(), func(exec func(string) error) error { return exec(script) })
