@@ -105,12 +105,14 @@ var furtherAims = map[string][]string{
 //
 //	make test-long PARTS=mutants MUTANTS=TestRules
 func TestRules(t *testing.T) {
+	t.Parallel()
 	rules := slices.Concat(slices.Collect(maps.Keys(eventRules)), slices.Collect(maps.Keys(serviceRules)), []string{comesToRest, shutsDownInTime, keepsNoConnection})
 	require.ElementsMatch(t, rules, slices.Collect(maps.Keys(aims)))
 	require.Subset(t, rules, slices.Collect(maps.Keys(furtherAims)))
 	mutants := string(must(os.ReadFile("../mutants/mutants.txt")))
 	for _, rule := range slices.Sorted(slices.Values(rules)) {
 		t.Run(rule, func(t *testing.T) {
+			t.Parallel()
 			require.Positive(t, strings.Count(mutants, " "+t.Name()+" "), "mutants.txt has no line for this rule")
 			playAimed(t, *aimedSeeds, aims[rule])
 			for _, aim := range furtherAims[rule] {
