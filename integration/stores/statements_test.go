@@ -3,11 +3,10 @@ package stores
 import (
 	"testing"
 
-	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/statementtest"
 )
 
 func TestSingleStatements(t *testing.T) {
 	t.Parallel()
-	statementtest.Run(t, dbtest.Drivers{dbtest.PGX, dbtest.Modernc})
+	statementtest.Run(t, mainDrivers)
 }

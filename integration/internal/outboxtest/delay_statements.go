@@ -3,7 +3,6 @@ package outboxtest
 import (
 	"context"
 	"database/sql"
-	"database/sql/driver"
 	"fmt"
 	"slices"
 	"strings"
@@ -66,22 +65,11 @@ func rewritten(scenario func(t *testing.T, o *rewrittenOutbox)) func(t *testing.
 			Hide(t, db)
 			require.NoError(t, outbox.Migrate(t.Context(), db, outbox.WithDelays()))
 
-			pool := rewritetest.Open(t, sourceConnector{driver: db.Driver(), source: source})
+			pool := rewritetest.Open(t, rewritetest.ConnectorFor(db.Driver(), source))
 			scenario(t, &rewrittenOutbox{driver: d, pool: pool, db: db, broker: NewBroker()})
 		})
 	}
 }
-
-type sourceConnector struct {
-	driver driver.Driver
-	source string
-}
-
-func (c sourceConnector) Connect(context.Context) (driver.Conn, error) {
-	return c.driver.Open(c.source)
-}
-
-func (c sourceConnector) Driver() driver.Driver { return c.driver }
 
 func (o *rewrittenOutbox) open(t *testing.T, opts ...outbox.Option) *outbox.Publisher {
 	opts = append(opts, outbox.WithDelays(), outbox.WithLogger(o.log.Logger()))

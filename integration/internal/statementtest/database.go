@@ -3,7 +3,6 @@ package statementtest
 import (
 	"context"
 	"database/sql"
-	"database/sql/driver"
 	"errors"
 	"fmt"
 	"slices"
@@ -18,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -25,8 +25,7 @@ const day = 24 * time.Hour
 
 var errRefused = errors.New("the statement was refused")
 
-// interceptor returns the statement to send in place of query, or the error to fail it with.
-type interceptor func(ctx context.Context, query string) (string, error)
+type interceptor = rewritetest.Interceptor
 
 func passAll(_ context.Context, query string) (string, error) { return query, nil }
 
@@ -103,7 +102,11 @@ func partsOf(t *testing.T, store *sqlstore.Store) stores.Parts {
 }
 
 func (db *database) connect(t *testing.T, source string) {
-	pool := sql.OpenDB(connector{db, source})
+	// Scenarios replace the interceptor while the pool is open.
+	current := func(ctx context.Context, query string) (string, error) { return db.intercept(ctx, query) }
+	connector := rewritetest.ConnectorFor(db.admin.Driver(), source)
+
+	pool := sql.OpenDB(rewritetest.Intercept(connector, current))
 	pool.SetMaxOpenConns(1)
 	t.Cleanup(func() { require.NoError(t, pool.Close()) })
 	db.pool = pool
@@ -168,47 +171,4 @@ func (db *database) addClaims(t *testing.T, subscriberID string, count int, firs
 		rows[i] = fmt.Sprintf("('%s', '%d/%d', 'orders', %s)", subscriberID, first.Unix(), i, claimedAt)
 	}
 	db.exec(t, "insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at) values "+strings.Join(rows, ","))
-}
-
-type connector struct {
-	db     *database
-	source string
-}
-
-func (connector) Driver() driver.Driver { return nil }
-
-func (c connector) Connect(context.Context) (driver.Conn, error) {
-	conn, err := c.db.admin.Driver().Open(c.source)
-	if err != nil {
-		return nil, err
-	}
-	return interceptedConn{conn.(driverConn), c.db}, nil
-}
-
-type driverConn interface {
-	driver.Conn
-	driver.ConnBeginTx
-	driver.ExecerContext
-	driver.QueryerContext
-}
-
-type interceptedConn struct {
-	driverConn
-	db *database
-}
-
-func (c interceptedConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
-	query, err := c.db.intercept(ctx, query)
-	if err != nil {
-		return nil, err
-	}
-	return c.driverConn.ExecContext(ctx, query, args)
-}
-
-func (c interceptedConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
-	query, err := c.db.intercept(ctx, query)
-	if err != nil {
-		return nil, err
-	}
-	return c.driverConn.QueryContext(ctx, query, args)
 }

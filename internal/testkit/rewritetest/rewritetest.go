@@ -31,7 +31,7 @@ func Open(t *testing.T, inner driver.Connector) *Pool {
 	t.Helper()
 	p := &Pool{}
 	p.Reset()
-	p.DB = sql.OpenDB(connector{Connector: inner, pool: p})
+	p.DB = sql.OpenDB(Intercept(inner, p.apply))
 	t.Cleanup(func() { require.NoError(t, p.Close()) })
 	return p
 }
@@ -105,45 +105,6 @@ func (p *Pool) RequireEachFailure(t *testing.T, pattern string, run func() error
 	}
 }
 
-func (p *Pool) apply(statement string, args []driver.NamedValue) (string, []driver.NamedValue) {
-	statement = (*p.rewrite.Load())(statement)
-	if statement == Failure {
-		return statement, nil
-	}
-	return statement, args
-}
-
-type connector struct {
-	driver.Connector
-	pool *Pool
-}
-
-func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
-	inner, err := c.Connector.Connect(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return &conn{contextConn: inner.(contextConn), pool: c.pool}, nil
-}
-
-type contextConn interface {
-	driver.Conn
-	driver.ConnBeginTx
-	driver.ExecerContext
-	driver.QueryerContext
-}
-
-type conn struct {
-	contextConn
-	pool *Pool
-}
-
-func (c *conn) ExecContext(ctx context.Context, statement string, args []driver.NamedValue) (driver.Result, error) {
-	statement, args = c.pool.apply(statement, args)
-	return c.contextConn.ExecContext(ctx, statement, args)
-}
-
-func (c *conn) QueryContext(ctx context.Context, statement string, args []driver.NamedValue) (driver.Rows, error) {
-	statement, args = c.pool.apply(statement, args)
-	return c.contextConn.QueryContext(ctx, statement, args)
+func (p *Pool) apply(_ context.Context, statement string) (string, error) {
+	return (*p.rewrite.Load())(statement), nil
 }
