@@ -45,6 +45,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"PurgesShareAConnection":       testPurgesShareAConnection,
 		"PurgeStarvesNoHandler":        testPurgeStarvesNoHandler,
 		"PurgeStarvesNoShard":          testPurgeStarvesNoShard,
+		"PurgeOutlastsLockedParking":   testPurgeOutlastsLockedParking,
 		"WaitingPurgeKeepsItsCutoff":   testWaitingPurgeKeepsItsCutoff,
 		"LongestRetentionKeepsClaims":  testLongestRetentionKeepsClaims,
 		"WrongTotalsHideNoParkedEvent": testWrongTotalsHideNoParkedEvent,

@@ -10,9 +10,15 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/core/background"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-const isExpired = "topic = 'expired'"
+const (
+	isExpired = "topic = 'expired'"
+
+	// readsParkedNames is part of the statement that every purge begins with.
+	readsParkedNames = "idempotency_parked_name n order by name"
+)
 
 // startPurges gives each of n handlers expired claims in each database, and starts their purges.
 func startPurges(t *testing.T, store idempotency.Store, n int, databases ...*database) *service {
@@ -33,7 +39,7 @@ func testPurgesShareAConnection(t *testing.T, d dbtest.Driver) {
 	db := open(t, d)
 
 	// The purges wait at their first statement until the events have returned their connections.
-	db.slowDown(time.Second, "idempotency_parked_name n order by name")
+	db.slowDown(time.Second, readsParkedNames)
 	s := startPurges(t, db.Store, handlers, db)
 	db.slowDown(10 * time.Millisecond)
 
@@ -72,6 +78,19 @@ func testPurgeStarvesNoShard(t *testing.T, d dbtest.Driver) {
 
 	require.Zero(t, healthy.countClaims(isExpired))
 	require.NotZero(t, stalled.countClaims(isExpired))
+}
+
+// Without the names, the stored claims prove nothing, so the purge waits for a confirmed delivery.
+func testPurgeOutlastsLockedParking(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	db.slowDown(day, readsParkedNames)
+	startPurges(t, db.Store, 1, db)
+
+	<-time.After(limits.FirstPurgeDelay - time.Second)
+	require.NotZero(t, db.countClaims(isExpired))
+
+	<-time.After(limits.PurgeCheckInterval + limits.BackgroundTimeout)
+	require.Zero(t, db.countClaims(isExpired))
 }
 
 func testWaitingPurgeKeepsItsCutoff(t *testing.T, d dbtest.Driver) {

@@ -44,6 +44,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"ReportsALock":      testReportsALock,
 	})
 	drivers.Only("pgx pq MySQL").Run(t, dbtest.Scenarios{"UsesTheDatabaseClock": testUsesTheDatabaseClock})
+	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{"ReadsAPartitionedTable": testReadsAPartitionedTable})
 	drivers.Only("MySQL").Run(t, dbtest.Scenarios{"ReportsAMissingGrant": testReportsAMissingGrant})
 }
 
@@ -98,6 +99,20 @@ func testIgnoresAnUnrelatedTable(t *testing.T, d dbtest.Driver) {
 	s.Exec(t, "create table "+delayedTable+" (id integer primary key)")
 
 	require.Nil(t, s.status(t, outboxTable).Delayed)
+}
+
+func testReadsAPartitionedTable(t *testing.T, d dbtest.Driver) {
+	s := setup(t, d)
+	s.createDelayedTable(t)
+	s.delay(t, time.Now().AddDate(1, 0, 0))
+
+	s.Exec(t, "alter table "+delayedTable+" rename to reminders")
+	s.Exec(t, "create table "+delayedTable+" (like reminders) partition by range (due_at)")
+	s.Exec(t, "alter table "+delayedTable+" attach partition reminders default")
+
+	delayed := s.status(t, outboxTable).Delayed
+	require.NotNil(t, delayed)
+	require.EqualValues(t, 1, delayed.Messages)
 }
 
 func testUsesTheDatabaseClock(t *testing.T, d dbtest.Driver) {

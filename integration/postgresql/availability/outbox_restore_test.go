@@ -25,6 +25,7 @@ func TestOutboxKeepsOrderAfterRestoreBehindPgBouncer(t *testing.T) {
 	for name, save := range map[string]backup{
 		"failover":         saveOnStandby,
 		"crash":            saveByFreezingWAL,
+		"crash before 15":  asPostgreSQL14(saveByFreezingWAL),
 		"dump":             saveWithPgDump,
 		"truncated table":  saveRows("truncate idempotency_outbox"),
 		"rewound sequence": saveRows("select setval('idempotency_outbox_offset_seq', 10)"),
@@ -148,6 +149,22 @@ func saveByFreezingWAL(t *testing.T, server availabilitytest.Server) func() {
 			pid := idleWriter()
 			return pid != 0 && pid != frozen
 		})
+	}
+}
+
+// asPostgreSQL14 makes the server report version 14, so that the outbox has to detect a crash from
+// the last checkpoint. It also freezes the statistics reset time, which newer versions use instead.
+func asPostgreSQL14(save backup) backup {
+	return func(t *testing.T, server availabilitytest.Server) func() {
+		t.Helper()
+		server.Exec(t, `alter function current_setting(text) rename to real_setting;
+			create function pg_catalog.current_setting(name text) returns text stable language sql
+			as $$ select case name when 'server_version_num' then '140000' else real_setting(name) end $$;
+
+			alter function pg_stat_get_bgwriter_stat_reset_time rename to real_reset_time;
+			create function pg_catalog.pg_stat_get_bgwriter_stat_reset_time() returns timestamptz language sql
+			as $$ select timestamptz '2000-01-01' $$`)
+		return save(t, server)
 	}
 }
 
