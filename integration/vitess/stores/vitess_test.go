@@ -21,7 +21,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/pooltest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
+	"github.com/watermill-idempotency/idempotency/internal/core/background"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
@@ -110,6 +113,29 @@ func TestVitessBatches(t *testing.T) {
 
 func TestVitessParking(t *testing.T) {
 	onVitess(t, func(t *testing.T, s dbtest.Subject) { parkingtest.Conform(t, s.Store, s.Exec) })
+}
+
+// Package shardtest has the poll on a keyspace with shards.
+func TestVitessPollSeesAPause(t *testing.T) {
+	onVitess(t, func(t *testing.T, s dbtest.Subject) {
+		key := idempotency.Key(pause.Key("shipping"))
+		poll := func() *idempotency.Record {
+			record, err := s.Lookup(background.WithPoll(t.Context(), background.NewFreshPoll(time.Second)), key)
+			require.NoError(t, err)
+			return record
+		}
+
+		// The application has left a snapshot on the pool's only connection.
+		s.Pool.SetMaxOpenConns(1)
+		require.Nil(t, poll())
+		dbtest.ExecuteAll(t, s.Pool, "begin", "select count(*) from idempotency_claim")
+
+		other, err := sqlstore.New(t.Context(), dbtest.OpenDB(t, "mysql", vitessAddress(t), 2), sqlstore.MySQL())
+		require.NoError(t, err)
+		require.NoError(t, stores.Commit(t.Context(), other, idempotency.Claim{Key: key}))
+
+		require.NotNil(t, poll())
+	})
 }
 
 // killBehindTablet returns a function that ends the session of a transaction on the tablet's MySQL server.
