@@ -15,17 +15,17 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
-// TestFirstAdoptionLeavesFailureHandlingAlone runs the installation guide's five-minute check on a service with
+// TestFirstAdoptionLeavesFailureHandlingAlone sends the installation guide's test events to a service with
 // Retry and a dead-letter exchange, before and after following the guide.
 func TestFirstAdoptionLeavesFailureHandlingAlone(t *testing.T) {
 	t.Parallel()
 	r := newReader(t, "deadletters")
 	r.exec("create table label (order_id text check (order_id like 'O-%'))")
 
-	before := r.fiveMinuteCheck("O-1 O-1 O-2")
+	before := r.sendTestEvents("O-1 O-1 O-2")
 	r.insert(beforeRepositories, r.block("install.md", "idem.Install"))
 	r.replace("db := ", r.block("install.md", "store.DB()"))
-	after := r.fiveMinuteCheck("O-1 O-2")
+	after := r.sendTestEvents("O-1 O-2")
 
 	const failingAttempt = "calling the carrier for broken"
 	require.Equal(t, 3, strings.Count(before, failingAttempt))
@@ -33,9 +33,9 @@ func TestFirstAdoptionLeavesFailureHandlingAlone(t *testing.T) {
 	require.Regexp(t, "idempotency: .*NoRequeueOnNack", after)
 }
 
-// fiveMinuteCheck sends an event that the database rejects, followed by good events and a duplicate. It waits for
+// sendTestEvents sends an event that the database rejects, followed by good events and a duplicate. It waits for
 // the wanted labels and one dead letter, and returns the service's log.
-func (s *service) fiveMinuteCheck(wantLabels string) string {
+func (s *service) sendTestEvents(wantLabels string) string {
 	t := s.t
 	t.Helper()
 	s.exec("truncate label")

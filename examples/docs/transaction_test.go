@@ -259,3 +259,29 @@ func forwarded(t *testing.T, box *outbox.Outbox, n int) (messages []*message.Mes
 	}
 	return messages
 }
+
+var errAlreadyMember = errors.New("409 Conflict")
+
+// The connection breaks after the first attempt's insert, so the API has the member but the table doesn't.
+func TestRetrySavesTheRowWhenTheAPIRefusesARepeat(t *testing.T) {
+	t.Parallel()
+	pool := newPool(t, "create table member (name text primary key)")
+	store, calls := openSQLStore(t, pool), 0
+	invite := func(context.Context, string) error {
+		if calls++; calls > 1 {
+			return errAlreadyMember
+		}
+		return nil
+	}
+
+	require.NoError(t, newHandler(t, store, func(msg *message.Message) error {
+		err := addMember(msg.Context(), store.DB(), invite, "ada")
+		if err == nil && calls == 1 {
+			_, err = store.DB().ExecContext(msg.Context(), "select pg_terminate_backend(pg_backend_pid())")
+		}
+		return err
+	})("1", ""))
+
+	require.Equal(t, 2, calls)
+	require.Equal(t, "ada", query(t, pool, "select name from member"))
+}
