@@ -72,7 +72,8 @@ func (sqlite) inspect(ctx context.Context, db *sql.DB, _ string) (storeInfo, err
 
 	isInMemory := path == ""
 	if isInMemory && db.Stats().MaxOpenConnections != 1 {
-		return storeInfo{}, fmt.Errorf("%w: each connection has an in-memory database of its own; "+
+		return storeInfo{}, fmt.Errorf("%w: an in-memory database needs a pool of one connection, because several "+
+			"would see different databases or, with cache=shared, lock each other out of tables; "+
 			"call db.SetMaxOpenConns(1) or use a file", idempotency.ErrSetup)
 	}
 
