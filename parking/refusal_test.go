@@ -71,7 +71,7 @@ func TestRefusedCommandIsNeverExecutedLater(t *testing.T) {
 				c.start(s).ship.send("a1")
 				<-time.After(10 * time.Second)
 
-				require.Contains(t, s.awaitParked(parking.Stuck)[0].Error, "run the statement in a savepoint")
+				require.Contains(t, s.awaitParked(parking.Stuck)[0].Error, "use WithStatementRollback")
 				require.EqualValues(t, 4, c.runs.Load())
 				s.awaitEffects("ship", "")
 			})

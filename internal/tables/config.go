@@ -13,7 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
-// otherSubscribers is the key of the isolation level for subscribers that don't have their own.
+// otherSubscribers is the key of a setting for the subscribers that don't have their own.
 const otherSubscribers = ""
 
 // Config collects a store's options. It holds functions, maps and slices by pointer, so that the
@@ -37,9 +37,12 @@ type Config struct {
 	// levels holds the isolation levels passed to WithIsolation, by subscriber ID.
 	levels *map[string]sql.IsolationLevel
 
-	// hasEmptyID records that WithIsolation was given an empty subscriber ID. Options can't return
-	// errors, so NamedLevels reports it.
-	hasEmptyID bool
+	// statementRollback is the set of subscriber IDs passed to WithStatementRollback.
+	statementRollback *map[string]bool
+
+	// optionWithEmptyID names an option that was given an empty subscriber ID. Options can't return
+	// errors, so CheckSubscriberIDs reports it.
+	optionWithEmptyID string
 
 	// outboxes holds the names passed to WithOutboxMigration.
 	outboxes *[]string
@@ -84,17 +87,10 @@ func (c *Config) OutboxesWithDelays() []string {
 // NameLevel implements the WithIsolation option. With no subscriber IDs, the level applies to every
 // subscriber that doesn't have its own.
 func (c *Config) NameLevel(level sql.IsolationLevel, subscriberIDs []string) {
-	if slices.Contains(subscriberIDs, "") {
-		c.hasEmptyID = true
-	}
-	if len(subscriberIDs) == 0 {
-		subscriberIDs = []string{otherSubscribers}
-	}
-
 	if c.levels == nil {
 		c.levels = &map[string]sql.IsolationLevel{}
 	}
-	for _, id := range subscriberIDs {
+	for _, id := range c.subscriberKeys("WithIsolation", subscriberIDs) {
 		(*c.levels)[id] = level
 	}
 }
@@ -105,10 +101,6 @@ func (c *Config) NamedLevels() (map[string]sql.IsolationLevel, error) {
 	if c.levels == nil {
 		return nil, nil
 	}
-	if c.hasEmptyID {
-		return nil, fmt.Errorf("%w: WithIsolation: a subscriber ID is empty; "+
-			"for all subscribers, give no ID", idempotency.ErrSetup)
-	}
 
 	supported := []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable}
 	for _, level := range *c.levels {
@@ -118,4 +110,45 @@ func (c *Config) NamedLevels() (map[string]sql.IsolationLevel, error) {
 		}
 	}
 	return *c.levels, nil
+}
+
+// AddStatementRollback implements the WithStatementRollback option.
+func (c *Config) AddStatementRollback(subscriberIDs []string) {
+	if c.statementRollback == nil {
+		c.statementRollback = &map[string]bool{}
+	}
+	for _, id := range c.subscriberKeys("WithStatementRollback", subscriberIDs) {
+		(*c.statementRollback)[id] = true
+	}
+}
+
+// StatementRollback returns the set of subscriber IDs passed to WithStatementRollback. The empty ID
+// stands for all subscribers.
+func (c *Config) StatementRollback() map[string]bool {
+	if c.statementRollback == nil {
+		return nil
+	}
+	return *c.statementRollback
+}
+
+// CheckSubscriberIDs returns an error if an option was given an empty subscriber ID, which would
+// otherwise apply it to every handler.
+func (c *Config) CheckSubscriberIDs() error {
+	if c.optionWithEmptyID == "" {
+		return nil
+	}
+	return fmt.Errorf("%w: %s: a subscriber ID is empty; for all subscribers, give no ID",
+		idempotency.ErrSetup, c.optionWithEmptyID)
+}
+
+// subscriberKeys returns the keys to store an option's setting under, and notes any empty ID.
+func (c *Config) subscriberKeys(option string, subscriberIDs []string) []string {
+	if len(subscriberIDs) == 0 {
+		return []string{otherSubscribers}
+	}
+
+	if slices.Contains(subscriberIDs, "") {
+		c.optionWithEmptyID = option
+	}
+	return subscriberIDs
 }

@@ -10,10 +10,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// These are the marks that [Refusal] and [HiddenRefusal] attach.
+// These are the marks that [Refusal], [HiddenRefusal] and [PossibleRace] attach.
 var (
 	errRefused       = errors.New("refused")
 	errHiddenRefusal = errors.New("hidden refusal")
+	errPossibleRace  = errors.New("possible race")
 )
 
 // refusals lists the errors that mean a message can never succeed, so the middleware refuses it
@@ -89,6 +90,17 @@ func HiddenRefusal(err error) error {
 // IsHiddenRefusal reports whether err was marked by [HiddenRefusal].
 func IsHiddenRefusal(err error) bool {
 	return errors.Is(err, errHiddenRefusal)
+}
+
+// PossibleRace marks a hidden refusal that a concurrent transaction may have caused, so that the
+// handler would avoid it on a second run. err must not be nil.
+func PossibleRace(err error) error {
+	return &markedError{error: err, mark: errPossibleRace}
+}
+
+// IsPossibleRace reports whether err was marked by [PossibleRace].
+func IsPossibleRace(err error) bool {
+	return errors.Is(err, errPossibleRace)
 }
 
 // Refusal returns a new error for a message that can never succeed.

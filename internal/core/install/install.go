@@ -57,6 +57,9 @@ type Config struct {
 	// IsolatedIDs are the subscriber IDs that the store has an isolation level configured for.
 	IsolatedIDs []string
 
+	// RollbackIDs are the subscriber IDs passed to the store's WithStatementRollback.
+	RollbackIDs []string
+
 	// MayPause reports whether WithPause is set, so that handlers stop when an operator pauses
 	// them.
 	MayPause bool

@@ -81,7 +81,8 @@ func (in *installation) completeStartup(router *message.Router, initialHandlers 
 	installations := takeInstallations(weak.Make(router))
 	if len(installations) > 0 {
 		in.logLeftOutHandlers(initialHandlers, installations)
-		in.logUnknownIsolatedIDs()
+		in.logUnknownIDs(logs.UnknownIsolatedID, in.installer.IsolatedIDs)
+		in.logUnknownIDs(logs.UnknownRollbackID, in.installer.RollbackIDs)
 	}
 }
 
@@ -103,14 +104,12 @@ func (in *installation) logLeftOutHandlers(handlers []string, installations []*i
 	in.installer.Logger.Info(prefix+strings.Join(leftOut, ", "), fields)
 }
 
-// logUnknownIsolatedIDs reports isolation levels that have no effect because no handler has their
-// subscriber ID.
-func (in *installation) logUnknownIsolatedIDs() {
-	const line = "idempotency: WithIsolation names a subscriber ID that no handler has; " +
-		"correct it, unless that handler comes later or has another router"
+// logUnknownIDs reports a store option that has no effect because no handler has its subscriber ID.
+func (in *installation) logUnknownIDs(mistake logs.Label, ids []string) {
+	line := "idempotency: " + string(mistake) + "; correct it, unless that handler comes later or has another router"
 
 	installer := in.installer
-	for _, id := range installer.IsolatedIDs {
+	for _, id := range ids {
 		if installer.IsRunning(id) {
 			continue
 		}
@@ -123,7 +122,7 @@ func (in *installation) logUnknownIsolatedIDs() {
 			continue
 		}
 
-		installer.Logger.Error(logs.RecordMistake(logs.UnknownIsolatedID, line),
+		installer.Logger.Error(logs.RecordMistake(mistake, line),
 			fmt.Errorf("the handlers have the IDs %q", slices.Sorted(in.handlers.ids)), fields)
 	}
 }

@@ -12,6 +12,8 @@ const (
 
 	UnknownIsolatedID Label = "WithIsolation names a subscriber ID that no handler has"
 
+	UnknownRollbackID Label = "WithStatementRollback names a subscriber ID that no handler has"
+
 	CannotPause Label = "WithPause cannot find a handler, which therefore ignores pauses"
 
 	CompetingHandlers Label = "two handlers compete in one consumer group or queue, " +

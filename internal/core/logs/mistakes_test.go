@@ -12,6 +12,7 @@ func TestLabelsKeepTheirReleasedValues(t *testing.T) {
 	t.Parallel()
 	for label, released := range map[logs.Label]string{
 		logs.LateInstall:            "Install has no effect after router.Run",
+		logs.UnknownRollbackID:      "WithStatementRollback names a subscriber ID that no handler has",
 		logs.UnknownIsolatedID:      "WithIsolation names a subscriber ID that no handler has",
 		logs.CannotPause:            "WithPause cannot find a handler, which therefore ignores pauses",
 		logs.CompetingHandlers:      "two handlers compete in one consumer group or queue, so each gets only a part of the events",

@@ -136,9 +136,10 @@ func (p Policy) hasRetryLeft(history *History, err error, situation Situation) b
 	isBelowLimit := situation.SpentRetries+history.retries < p.Retries
 
 	// An event whose handler swallowed a data error, such as a constraint violation, is never
-	// retried later. It may only have lost a race, so it gets at least one retry now.
+	// retried later. If it may only have lost a race, it gets at least one retry now.
 	if fault.IsHiddenRefusal(err) {
-		return isBelowLimit || !history.hasHiddenRefusal
+		needsRaceRetry := fault.IsPossibleRace(err) && !history.hasHiddenRefusal
+		return isBelowLimit || needsRaceRetry
 	}
 
 	// A parked event follows parking's retry schedule instead.

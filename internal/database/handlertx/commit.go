@@ -27,6 +27,9 @@ func (e *EventTx) BeforeCommit(ctx context.Context) error {
 	if e.lostWork.isInterrupted {
 		return errInterrupted
 	}
+	if err := e.checkPassingFaultLocked(); err != nil {
+		return err
+	}
 	if e.hasUncommittedWritesLocked() {
 		return errLeftOpen
 	}

@@ -90,6 +90,7 @@ type EventTx struct {
 	spare      spareState
 	snapshot   snapshot
 	lostWork   lostWork
+	undo       statementRollback
 }
 
 // NewEventTx returns the EventTx for a transaction that's about to begin on conn, and chooses its
@@ -102,6 +103,7 @@ func (l *Levels) NewEventTx(key idempotency.Key, s *Session, conn Conn, logger w
 		conn:    conn,
 		levels:  l,
 		logger:  logger,
+		undo:    statementRollback{isEnabled: l.hasStatementRollback(key.SubscriberID)},
 	}
 	if e.Level == sql.LevelDefault {
 		e.Level = l.takeGuess(key)
@@ -125,6 +127,7 @@ func (e *EventTx) guard(ctx context.Context, from Source, call func() error) err
 
 		if err := call(); err != nil {
 			e.noteLostWorkLocked(ctx, from, err)
+			e.notePassingFaultLocked(err)
 			return err
 		}
 		return nil

@@ -1,6 +1,7 @@
 package handlertx
 
 import (
+	"cmp"
 	"database/sql"
 	"database/sql/driver"
 	"errors"
@@ -14,6 +15,8 @@ import (
 
 // noDatabaseFault is a session's fault until it sees an error that may point to the database.
 const noDatabaseFault = idempotency.FaultHandler
+
+const ignoredErrorText = "a statement failed and the handler ignored its error"
 
 // Fault implements [idempotency.Tx]. It goes by the errors that the session has seen. If none of
 // them points to the database, it falls back on the error code in err, because some statements
@@ -49,17 +52,21 @@ func (s *Session) Explain(err error) error {
 		return err
 	}
 
-	explained := fmt.Errorf("a statement failed and the handler ignored its error; "+
-		"return it, use ON CONFLICT, or run the statement in a savepoint: %w; then: %w", s.lastFailure, err)
+	explained := fmt.Errorf("%s; %s: %w; then: %w",
+		ignoredErrorText, cmp.Or(s.advice, adviceUseOption), s.lastFailure, err)
 
 	// An outage or a missing table says nothing about the event. Any other server error means that
 	// the database rejected the event's data.
 	isServerError := sqlstate.Of(s.lastFailure) != ""
 	isDataRejected := isServerError && s.Judge(s.lastFailure) == idempotency.FaultHandler && !s.MayBeDirty()
-	if isDataRejected {
-		return fault.HiddenRefusal(explained)
+	if !isDataRejected {
+		return explained
 	}
-	return explained
+
+	if sqlstate.MayComeFromRace(s.lastFailure) {
+		explained = fault.PossibleRace(explained)
+	}
+	return fault.HiddenRefusal(explained)
 }
 
 // RolledBack records that err definitely kept the transaction from committing, and returns the

@@ -28,6 +28,10 @@ type Levels struct {
 	// empty ID applies to all other subscribers.
 	Named map[string]sql.IsolationLevel
 
+	// StatementRollback is the set of subscriber IDs passed to WithStatementRollback. The empty ID
+	// stands for all subscribers.
+	StatementRollback map[string]bool
+
 	// guesser chooses the level for subscribers that Named doesn't cover.
 	guesser
 
@@ -40,7 +44,16 @@ type Levels struct {
 
 // NamedSubscribers returns the sorted IDs of the subscribers that have their own configured level.
 func (l *Levels) NamedSubscribers() []string {
-	ids := slices.Sorted(maps.Keys(l.Named))
+	return subscribersIn(l.Named)
+}
+
+// StatementRollbackSubscribers returns the sorted IDs that were passed to WithStatementRollback.
+func (l *Levels) StatementRollbackSubscribers() []string {
+	return subscribersIn(l.StatementRollback)
+}
+
+func subscribersIn[V any](settings map[string]V) []string {
+	ids := slices.Sorted(maps.Keys(settings))
 	return slices.DeleteFunc(ids, func(id string) bool { return id == anySubscriber })
 }
 
@@ -59,6 +72,13 @@ func (l *Levels) isMySQLRepeatableRead() bool {
 // there is none.
 func (l *Levels) configuredLevel(subscriberID string) sql.IsolationLevel {
 	return cmp.Or(l.Named[subscriberID], l.Named[anySubscriber])
+}
+
+// hasStatementRollback reports whether a subscriber's statements need savepoints. MySQL and SQLite
+// undo a rejected statement by themselves.
+func (l *Levels) hasStatementRollback(subscriberID string) bool {
+	isRequested := l.StatementRollback[subscriberID] || l.StatementRollback[anySubscriber]
+	return isRequested && l.Syntax == sqltext.PostgreSQL
 }
 
 // IsReadCommitted reports whether each statement sees everything that other transactions committed

@@ -82,8 +82,9 @@ func (e *EventTx) noteLostWorkLocked(ctx context.Context, from Source, err error
 
 	case state == sqlstate.InFailedTransaction:
 		if e.isAbortedByOtherLocked(from) {
-			e.noteRefusalLocked(fmt.Errorf(
-				"a statement beside this one has failed; end a transaction before the next statement: %w", err))
+			e.noteRefusalLocked(fmt.Errorf("a statement beside this one has failed; "+
+				"roll back a failed transaction before the next statement, "+
+				"and use WithStatementRollback to carry on after a statement on store.DB() is rejected: %w", err))
 		}
 
 	case state != "":

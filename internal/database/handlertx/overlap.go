@@ -18,7 +18,8 @@ var (
 		error: errors.New("two transactions of one event got in each other's way; run them one after the other"),
 	}
 	errWritesUndone = errors.New("a rollback undid writes or messages that were made beside its transaction; " +
-		"end the transaction before them")
+		"run those statements on the transaction instead of store.DB() and publish after it ends, " +
+		"or use WithStatementRollback instead if the transaction is only there to survive a SQL error")
 )
 
 // nestedSavepoint is a savepoint that the handler created with its own SQL inside a [Savepoint], as

@@ -195,9 +195,9 @@ func (s *Savepoint) rollBackOnServerLocked(ctx context.Context) error {
 	e := s.event
 
 	// The rollback destroys the later savepoints, so they have to be created again.
-	rollbackSQL := "rollback to savepoint " + s.name + ";\nrelease savepoint " + s.name
+	nested := rollbackSQL(s.name)
 	for _, later := range s.laterSavepointsLocked() {
-		rollbackSQL += ";\nsavepoint " + later.name
+		nested += ";\nsavepoint " + later.name
 		later.firstWrite = len(e.savepoints.writes)
 		if later.hasRead {
 			// Any locks that protected those reads are released by the rollback.
@@ -207,10 +207,15 @@ func (s *Savepoint) rollBackOnServerLocked(ctx context.Context) error {
 
 	s.isRolledBack = true
 	s.markEndedLocked()
-	if err := e.execControlLocked(ctx, controlSQL{nested: rollbackSQL, standalone: "rollback"}); err != nil {
+	if err := e.execControlLocked(ctx, controlSQL{nested: nested, standalone: "rollback"}); err != nil {
 		e.fatalErr = err
 	}
 	return e.fatalErr
+}
+
+// rollbackSQL returns the statements that undo a savepoint and end it.
+func rollbackSQL(name string) string {
+	return "rollback to savepoint " + name + ";\nrelease savepoint " + name
 }
 
 // laterSavepointsLocked returns the open savepoints that began after s.

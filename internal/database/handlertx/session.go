@@ -48,6 +48,9 @@ type Session struct {
 	// lastFailure is the error from the last statement that failed.
 	lastFailure error
 
+	// advice says why WithStatementRollback didn't undo lastFailure. It's empty without the option.
+	advice advice
+
 	// isAborted is set if lastFailure came from a PostgreSQL server and no call has succeeded
 	// since.
 	isAborted bool

@@ -13,6 +13,8 @@ import (
 //   - The store creates one along with the claim, and the handler's first Begin adopts it.
 //   - The handler's last Commit leaves its savepoint behind, for the event's COMMIT to release.
 //
+// WithStatementRollback uses them in the same way, as if each statement were a transaction.
+//
 // The handler's statements never run inside a spare savepoint, because each is preceded by
 // [EventTx.ReleaseSpareSavepoint].
 //
@@ -71,16 +73,21 @@ func (e *EventTx) ReleaseSpareSavepoint(ctx context.Context) error {
 		return nil
 	}
 
-	// A context that's already done should fail only the upcoming statement, not the whole event. A
-	// live context is kept so that its deadline applies to RELEASE too.
-	if ctx.Err() != nil {
-		ctx = context.WithoutCancel(ctx)
-	}
-	if err := e.conn.Control(ctx, release); err != nil {
+	if err := e.conn.Control(controlContext(ctx), release); err != nil {
 		e.abandonLocked(err)
 		return err
 	}
 	return nil
+}
+
+// controlContext returns the context for a savepoint command that accompanies one of the handler's
+// statements. A context that's already done should fail only that statement, not the whole event. A
+// live context is kept so that its deadline applies to the command too.
+func controlContext(ctx context.Context) context.Context {
+	if ctx.Err() != nil {
+		return context.WithoutCancel(ctx)
+	}
+	return ctx
 }
 
 // adoptSpareSavepointLocked tries to use the store's spare savepoint for a transaction that the

@@ -39,12 +39,21 @@ type statement struct {
 func (e *EventTx) Run(ctx context.Context, from Source, text string, args []any, execute ExecuteFunc) error {
 	e.markJoined(ctx)
 
-	err := e.guard(ctx, from, func() error {
+	var rejection error
+	err := e.guard(ctx, from, func() (err error) {
 		stmt := statement{source: from, text: text, args: args, effects: e.effectsOfLocked(text)}
-		return e.runLocked(ctx, stmt, execute)
+		if !e.undo.isEnabled {
+			return e.runLocked(ctx, stmt, execute)
+		}
+
+		rejection, err = e.runUndoablyLocked(ctx, stmt, execute)
+		return err
 	})
-	e.reportIfLate(ctx, err)
-	return err
+	if err != nil {
+		e.reportIfLate(ctx, err)
+		return err
+	}
+	return rejection
 }
 
 func (e *EventTx) runLocked(ctx context.Context, stmt statement, execute ExecuteFunc) error {

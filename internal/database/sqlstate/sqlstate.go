@@ -18,15 +18,22 @@ const (
 	LockNotAvailable      = "55P03"
 
 	featureNotSupported = "0A000"
+	notNullViolation    = "23502"
 	generalError        = "HY000"
 )
 
 // These are the SQLSTATE classes that are checked for individually.
 const (
+	classCardinalityViolation    = "21"
 	classDataException           = "22"
+	classConstraintViolation     = "23"
 	classInvalidTransactionState = "25"
 	classInvalidSchemaName       = "3F"
 	classSyntaxOrAccessRule      = "42"
+	classCheckOptionViolation    = "44"
+	classSignal                  = "45"
+	classLimitExceeded           = "54"
+	classPLpgSQL                 = "P0"
 )
 
 // These short names keep the tables in this package readable.

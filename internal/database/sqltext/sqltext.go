@@ -50,6 +50,9 @@ type Effects struct {
 	// snapshot.
 	MayRead bool
 
+	// MayLock is true if a statement may have a locking clause, such as FOR UPDATE.
+	MayLock bool
+
 	// SetsAutocommit is true if later statements on the connection may no longer commit
 	// automatically.
 	SetsAutocommit bool
@@ -136,6 +139,7 @@ func (e *Effects) add(stmt statement, syntax Syntax) {
 	e.MayEnd = e.MayEnd || isOpaque || stmt.endsTransaction()
 	e.MayRead = e.MayRead || isOpaque || stmt.readsWithoutLock()
 	e.MayWrite = e.MayWrite || stmt.mayWrite()
+	e.MayLock = e.MayLock || slices.Contains(stmt, "for")
 	e.Writes = e.Writes || stmt.changesRows()
 
 	if stmt.hasVerb("set") && stmt.containsAny("autocommit") {

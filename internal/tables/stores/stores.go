@@ -51,6 +51,10 @@ func Open(
 	config tables.Config,
 	limit conns.Limit,
 ) (Parts, error) {
+	if err := config.CheckSubscriberIDs(); err != nil {
+		return Parts{}, err
+	}
+
 	namedLevels, err := config.NamedLevels()
 	if err != nil {
 		return Parts{}, err
@@ -78,6 +82,7 @@ func Open(
 	if err != nil {
 		return Parts{}, err
 	}
+	parts.Levels.StatementRollback = config.StatementRollback()
 	return parts, nil
 }
 
