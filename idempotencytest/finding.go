@@ -150,12 +150,14 @@ func (t *crashTest) explainDiffs(r *run, diffs []difference) string {
 }
 
 func explainSwallowedError(stmt *statement) string {
-	detail := ""
-	if stmt.failedByItself() {
-		detail = fmt.Sprintf(" with %q", stmt.errorText)
+	const ignored = "and the handler ignored the error"
+
+	if !stmt.failedByItself() {
+		return fmt.Sprintf("%q failed, %s; return it, and ignore only the errors that you expect",
+			stmt.summary(), ignored)
 	}
-	return fmt.Sprintf("%q failed%s, and the handler ignored the error; return it, or run the statement in a savepoint",
-		stmt.summary(), detail)
+	return fmt.Sprintf("%q failed with %q, %s; return it, or use WithStatementRollback to carry on with PostgreSQL",
+		stmt.summary(), stmt.errorText, ignored)
 }
 
 // explainUnprotectedWrite describes a statement that wrote outside the event's transaction.

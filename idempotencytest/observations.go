@@ -108,6 +108,10 @@ func (o *observations) handlerReturned(err error, failure sqlFailure) {
 		// A statement failed, but the handler swallowed the error.
 		o.swallowed = failure
 		o.handlerErrors = append(o.handlerErrors, explainSwallowedError(failure.statement))
+		if failure.isHarmless() {
+			// The error may explain a finding, but it's no reason to give up on the run.
+			return
+		}
 	case isPendingCall(err.Error()):
 		o.pendingCallError = err.Error()
 	default:

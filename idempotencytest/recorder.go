@@ -40,6 +40,12 @@ type sqlFailure struct {
 	abortedTx bool
 }
 
+// isHarmless reports whether the event can commit despite an error that the test didn't inject, as
+// it can with WithStatementRollback.
+func (f sqlFailure) isHarmless() bool {
+	return !f.abortedTx && f.statement.failedByItself()
+}
+
 func newRecorder(crashService func()) *recorder {
 	return &recorder{
 		crashService: crashService,
