@@ -209,4 +209,11 @@ func TestInMemory(t *testing.T) {
 
 	require.ErrorIs(t, err, idempotency.ErrSetup)
 	require.ErrorContains(t, err, "call db.SetMaxOpenConns(1)")
+
+	const shared = "file:shared-pool?mode=memory&cache=shared"
+	_, err = sqlstore.Open(t.Context(), openDB(t, shared, 3), sqlstore.SQLite())
+	require.ErrorContains(t, err, "with cache=shared, lock each other out")
+
+	_, err = sqlstore.Open(t.Context(), openDB(t, shared, 1), sqlstore.SQLite())
+	require.NoError(t, err)
 }
