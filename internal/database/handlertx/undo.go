@@ -30,7 +30,7 @@ const (
 type advice string
 
 const (
-	adviceUseOption advice = "return the error, " +
+	adviceUseOption advice = "return the error, run the statement on a savepoint of its own, " +
 		"or use WithStatementRollback to carry on after PostgreSQL rejects data written through store.DB()"
 
 	adviceNotData advice = "return the error, " +
