@@ -58,6 +58,10 @@ type observations struct {
 	// handlerErrors describes each failed attempt and each event that a PoisonQueue has taken.
 	handlerErrors []string
 
+	// harmlessErrors describes the swallowed SQL errors that didn't fail their attempt. They may
+	// explain a finding, but are no reason to give up on the run.
+	harmlessErrors []string
+
 	// pendingCallError is the last error that Call.Once used to request an external call. That's
 	// not a failure, so it isn't in handlerErrors.
 	pendingCallError string
@@ -104,14 +108,13 @@ func (o *observations) handlerReturned(err error, failure sqlFailure) {
 	}
 
 	switch {
+	case err == nil && failure.isHarmless():
+		o.swallowed = failure
+		o.harmlessErrors = append(o.harmlessErrors, explainSwallowedError(failure.statement))
 	case err == nil:
 		// A statement failed, but the handler swallowed the error.
 		o.swallowed = failure
 		o.handlerErrors = append(o.handlerErrors, explainSwallowedError(failure.statement))
-		if failure.isHarmless() {
-			// The error may explain a finding, but it's no reason to give up on the run.
-			return
-		}
 	case isPendingCall(err.Error()):
 		o.pendingCallError = err.Error()
 	default:

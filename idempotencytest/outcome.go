@@ -113,6 +113,7 @@ func (r *run) resetForBatchTest(kind batchKind, sc scenario) {
 	r.handledAlone = nil
 	clear(r.handledAloneByKind)
 	r.handlerErrors = nil
+	r.harmlessErrors = nil
 	r.pendingCallError = ""
 }
 
@@ -168,5 +169,5 @@ func (r *run) claimsAddedBy(eventIndex int) int {
 // allErrors returns the errors of parked events, followed by those of handlers. Findings quote the
 // last one, and a handler's error says more about a failed statement.
 func (r *run) allErrors() []string {
-	return slices.Compact(slices.Concat(r.tables.parkedErrors(), r.handlerErrors))
+	return slices.Compact(slices.Concat(r.tables.parkedErrors(), r.harmlessErrors, r.handlerErrors))
 }
