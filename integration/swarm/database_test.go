@@ -84,9 +84,14 @@ func (r *run) newDatabase() database {
 		config.ConnConfig.DialFunc, config.ConnConfig.RuntimeParams["search_path"] = p.dial, schema
 		if r.setup[store] == "pgx" {
 			p.openPgx(config)
-		} else {
-			p.openSQL(stdlib.OpenDB(*config.ConnConfig), size, sqlstore.PostgreSQL(), sqlstore.WithIsolation(r.level()))
+			return
 		}
+
+		options := []sqlstore.Option{sqlstore.WithIsolation(r.level())}
+		if r.has(statementRollback) {
+			options = append(options, sqlstore.WithStatementRollback())
+		}
+		p.openSQL(stdlib.OpenDB(*config.ConnConfig), size, sqlstore.PostgreSQL(), options...)
 	}
 }
 
@@ -122,7 +127,12 @@ func (s setup) ago(d time.Duration) string {
 
 func (p *process) openPgx(config *pgxpool.Config) {
 	pool, level := must(pgxpool.NewWithConfig(p.alive, config)), pgx.TxIsoLevel(strings.ToLower(p.level().String()))
-	store := must(postgres.Open(p.alive, pool, postgres.WithIsolation(level), postgres.WithLogger(p.logger)))
+	options := []postgres.Option{postgres.WithIsolation(level), postgres.WithLogger(p.logger)}
+	if p.has(statementRollback) {
+		options = append(options, postgres.WithStatementRollback())
+	}
+
+	store := must(postgres.Open(p.alive, pool, options...))
 	p.store, p.db = store, stdlib.OpenDBFromPool(pool)
 	p.exec = func(ctx context.Context, statement string) error { return errorOf(store.DB().Exec(ctx, statement)) }
 	p.execInTx = func(ctx context.Context, statement string, end ending) error {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
 // effect is the row that a run of the handler writes. The number of the run shows whose row and messages have survived.
@@ -88,6 +89,9 @@ func (in *instance) work(ctx context.Context, e *event, row effect) (err error) 
 	if err := in.write(ctx, insertEffect(row)); err != nil {
 		return err
 	}
+	if err := in.swallowRejection(ctx, e); err != nil {
+		return err
+	}
 	if err := in.rollBack(ctx, e, row, afterWrite); err != nil {
 		return err
 	}
@@ -121,6 +125,21 @@ func (in *instance) rollBack(ctx context.Context, e *event, row effect, now mome
 	}
 	in.use(ownRollbacks)
 	return in.execInTx(ctx, insertEffect(row), withRollback)
+}
+
+// swallowRejection carries on after PostgreSQL rejects a statement. This isn't a flaw, so the rules don't excuse an event that fails
+// because of it. The statement divides by zero, since a constraint violation is undone only at Read Committed.
+func (in *instance) swallowRejection(ctx context.Context, e *event) error {
+	if !in.has(statementRollback) || dice(in.seed, "rejection", e.id).IntN(3) != 0 {
+		return nil
+	}
+
+	const divisionByZero = "22012"
+	if err := in.exec(ctx, "insert into total values (3, 1 / 0)"); sqlstate.Of(err) != divisionByZero {
+		return err
+	}
+	in.use(statementRollback)
+	return nil
 }
 
 // goesOnAfter reports whether the handler goes on after a call of the library.

@@ -1,6 +1,7 @@
 package parking_test
 
 import (
+	"context"
 	"database/sql"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -42,6 +44,9 @@ func TestBatches(t *testing.T) {
 }
 
 func testBatches(run *killtest.Run, c consumer) {
+	// One broker is enough for WithStatementRollback, and the other keeps covering the default.
+	c.SwallowsRejections = c.Driver == "pgx" && c.Broker == "kafka"
+
 	s := newBatchScene(run, &c, batchKeys)
 	// Even a short run needs both kinds of bad events, and enough others to outweigh the batches that those break.
 	for s.events[flaky] == 0 || s.events[hopeless] == 0 || s.events[healthy] < 3*batchBacklog {
@@ -55,6 +60,9 @@ func testBatches(run *killtest.Run, c consumer) {
 	effects := s.awaitEnd()
 
 	require.Greater(run, s.judge(fleet, effects), effects/2, "most events ran alone, so this proves little")
+	if c.SwallowsRejections {
+		require.Equal(run, effects, run.Count(s.db, "select count(*) from effect where survived_rejection"), "effects that survived a rejected statement")
+	}
 }
 
 // batchScene is the producer and the person on call.
@@ -82,7 +90,7 @@ func newBatchScene(run *killtest.Run, c *consumer, keys int) *batchScene {
 	s := &batchScene{Run: run, publishNext: producer(run, *c, keys), refill: func() {}, events: make(map[fate]int), stuck: make(map[string]bool)}
 	c.Address, s.crash = startDatabase(run.T, c.Driver)
 	s.db = run.Open(c.Driver, c.Address)
-	run.Exec(s.db, "create table effect (id serial primary key, event_key int, number int, batch_size int, seen int)")
+	run.Exec(s.db, "create table effect (id serial primary key, event_key int, number int, batch_size int, seen int, survived_rejection boolean)")
 	run.Exec(s.db, "create index by_event on effect (event_key, number)")
 	run.Exec(s.db, "create table counter (id int primary key, events int)")
 	run.Exec(s.db, "insert into counter values (0, 0), (1, 0), (2, 0), (3, 0), (4, 0)")
@@ -228,7 +236,7 @@ func (f fate) failure(random killtest.Random) error {
 }
 
 // noteBatch returns a handler that writes a row for each event and adds to counters. Bad events fail after these writes.
-func noteBatch(exec execFunc, random killtest.Random) func(msgs []*message.Message) error {
+func (c consumer) noteBatch(exec execFunc, random killtest.Random) func(msgs []*message.Message) error {
 	return func(msgs []*message.Message) (failure error) {
 		if len(msgs) > 1 {
 			killtest.Report(entered, "")
@@ -244,6 +252,11 @@ func noteBatch(exec execFunc, random killtest.Random) func(msgs []*message.Messa
 		if err := exec(ctx, "insert into effect (event_key, number, batch_size) values "+strings.Join(rows, ", ")); err != nil {
 			return err
 		}
+		if c.SwallowsRejections {
+			if err := swallowRejection(ctx, exec, rows); err != nil {
+				return err
+			}
+		}
 		random.Sleep(ctx, longestCall)
 		// Transactions that lock the counters in one order cannot deadlock.
 		for _, id := range slices.Sorted(maps.Keys(counts)) {
@@ -253,4 +266,16 @@ func noteBatch(exec execFunc, random killtest.Random) func(msgs []*message.Messa
 		}
 		return failure
 	}
+}
+
+// swallowRejection inserts a batch's rows again and swallows the unique violation. It then marks the rows, so the test can tell that
+// the rejection happened in the transaction that committed.
+func swallowRejection(ctx context.Context, exec execFunc, rows []string) error {
+	const uniqueViolation = "23505"
+	inBatch := "(event_key, number, batch_size) in (" + strings.Join(rows, ", ") + ")"
+
+	if err := exec(ctx, "insert into effect select * from effect where "+inBatch); sqlstate.Of(err) != uniqueViolation {
+		return err
+	}
+	return exec(ctx, "update effect set survived_rejection = true where "+inBatch)
 }

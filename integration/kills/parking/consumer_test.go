@@ -26,6 +26,9 @@ type consumer struct {
 	Broker, Topic, Driver, Address string
 	AtOnce                         int
 	TakesBatches, IsOrdered        bool
+
+	// SwallowsRejections turns on WithStatementRollback, and makes the batch handler rely on it.
+	SwallowsRejections bool
 }
 
 func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
@@ -40,7 +43,7 @@ func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
 	}
 	router := killtest.NewRouter(store, idempotency.WithRetries(0))
 	if c.TakesBatches {
-		idempotency.AddBatchHandler(router, "note", c.Topic, subscriber, noteBatch(exec, random)) //nolint:contextcheck // Each message has a context.
+		idempotency.AddBatchHandler(router, "note", c.Topic, subscriber, c.noteBatch(exec, random)) //nolint:contextcheck // Each message has a context.
 		return router.Run(ctx)
 	}
 	router.AddConsumerHandler("note", c.Topic, subscriber, func(msg *message.Message) error {
@@ -74,14 +77,22 @@ func (c consumer) open(ctx context.Context, random killtest.Random) (idempotency
 		db := killtest.Must(sql.Open(c.Driver, c.Address))
 		db.SetMaxOpenConns(c.AtOnce + 1)
 		db.SetMaxIdleConns(c.AtOnce + 1)
-		store, err := sqlstore.Open(ctx, db, dialects[c.Driver], sqlstore.WithIsolation(sql.LevelReadCommitted))
+		options := []sqlstore.Option{sqlstore.WithIsolation(sql.LevelReadCommitted)}
+		if c.SwallowsRejections {
+			options = append(options, sqlstore.WithStatementRollback())
+		}
+		store, err := sqlstore.Open(ctx, db, dialects[c.Driver], options...)
 		return store, func(ctx context.Context, statement string) error {
 			_, err := store.DB().ExecContext(ctx, statement)
 			return err
 		}, err
 	}
 	pool := killtest.Must(pgxpool.New(ctx, c.Address+"&pool_max_conns="+strconv.Itoa(c.AtOnce+1)))
-	store, err := postgres.Open(ctx, pool)
+	var options []postgres.Option
+	if c.SwallowsRejections {
+		options = append(options, postgres.WithStatementRollback())
+	}
+	store, err := postgres.Open(ctx, pool, options...)
 	return store, func(ctx context.Context, statement string) error {
 		_, err := store.DB().Exec(ctx, statement)
 		return err
