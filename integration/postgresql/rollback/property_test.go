@@ -72,7 +72,10 @@ func (s *service) runRandomHandler(ctx context.Context, db client, seed uint64) 
 			text += "; " + second
 			err = db.exec(ctx, text)
 		case 3:
-			err = db.inTx(ctx, func(exec func(string) error) error { return errors.Join(exec(text), exec(second)) })
+			err = db.inTx(ctx, func(exec func(string) error) error {
+				_ = exec(text)
+				return exec(second)
+			})
 		case 4:
 			// This is a transaction around repositories that don't use it.
 			err = db.inTx(ctx, func(func(string) error) error { return errors.Join(db.exec(ctx, text), db.exec(ctx, second)) })
