@@ -30,8 +30,8 @@ const (
 	// [Unavailable] service.
 	Returned
 
-	// Failed means that the handler failed. Unless the event was parked, the error is returned to
-	// outer middleware.
+	// Failed means that the handler failed. The error is returned to outer middleware, unless the
+	// event was parked or its [OnFinalFailure] callback has committed.
 	Failed
 
 	// Refused means that the message can never succeed, for example because it has no event ID.

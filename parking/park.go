@@ -44,6 +44,11 @@ func (h *messageHooks) Park(ctx context.Context, verdict parked.Verdict) (parked
 	return failure.State, nil
 }
 
+// WouldBeStuck implements [parked.Hooks].
+func (h *messageHooks) WouldBeStuck(verdict parked.Verdict) bool {
+	return h.planRetry(verdict).State == parked.Stuck
+}
+
 // yieldToRetries gives the retries a chance to catch up, at most once per message. It reports
 // whether it waited.
 func (h *messageHooks) yieldToRetries(ctx context.Context) bool {

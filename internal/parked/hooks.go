@@ -42,6 +42,9 @@ type Hooks interface {
 	// Gate returns a new [Gate] for the store to check along with the claim.
 	Gate() *Gate
 
+	// WouldBeStuck reports whether Park would end the event's retries. It may be called at any time.
+	WouldBeStuck(verdict Verdict) bool
+
 	// Park stores the event and returns its new state. If the error is nil, the event is durable
 	// and its message may be acked.
 	Park(ctx context.Context, verdict Verdict) (State, error)

@@ -182,6 +182,11 @@ func checkExpiredClaim(retry *Leased, retention *time.Duration) error {
 	return nil
 }
 
+// WouldBeStuck reports whether [Parker.Park] would leave the event waiting for an operator.
+func (p *Parker) WouldBeStuck(claim event.Claim, kind fault.Kind, cause error) bool {
+	return p.CanPark() && p.hooks.WouldBeStuck(newVerdict(claim, kind, cause, p.reachedHandler))
+}
+
 // Park stores an event that failed with cause, and returns the event's new state. Canceling ctx
 // doesn't interrupt it.
 func (p *Parker) Park(

@@ -1,10 +1,12 @@
 package calls
 
 import (
+	"context"
 	"errors"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // ErrPending ends a run of the handler that has asked for a new call.
@@ -82,6 +84,22 @@ func (c *Calls) CheckAllUsed() error {
 		return errors.Join(err, c.series.fail())
 	}
 	return err
+}
+
+// CheckAllKnown returns an error if one of the delivery's calls may have been executed without the
+// handler's latest run learning its response. The caller must not hold a connection.
+func (c *Calls) CheckAllKnown(ctx context.Context) error {
+	ctx, cancel := wait.Detached(ctx)
+	defer cancel()
+
+	// Even if this delivery didn't execute a call, an earlier one may have. Only the ledger knows.
+	for id := range c.unanswered {
+		wasBegun, err := c.Ledger.WasBegun(ctx, id)
+		if wasBegun || err != nil {
+			return fault.WithCallID(id, errors.Join(fault.ErrUncertain, err))
+		}
+	}
+	return c.CheckAllUsed()
 }
 
 // joinSeries finds the event's series when the delivery first needs it.

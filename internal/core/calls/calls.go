@@ -69,6 +69,9 @@ type Calls struct {
 	// the ledger. These are the only records that it ever deletes.
 	unmade map[ID]Intent
 
+	// unanswered holds the calls for which this delivery has failed to get a response.
+	unanswered map[ID]bool
+
 	// run is the number of the handler's current run.
 	run int
 

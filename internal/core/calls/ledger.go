@@ -16,8 +16,8 @@ type Ledger interface {
 	// executed.
 	EndCall(ctx context.Context, intent Intent, response []byte) ([]byte, error)
 
-	// WasBegun reports whether the call is known to have a record.
-	WasBegun(ctx context.Context, id ID) bool
+	// WasBegun reports whether the call has a record.
+	WasBegun(ctx context.Context, id ID) (bool, error)
 }
 
 // ID identifies a call by its name and operation key. It must stay convertible to the root

@@ -44,6 +44,7 @@ func (c *Calls) complete(ctx context.Context, call *Pending) (fault.Kind, error)
 
 	c.initOnFirstCall()
 	call.Holder = c.holder
+	c.unanswered[call.ID] = true
 
 	// An earlier attempt may have obtained the response and then failed to save it.
 	if !call.hasResponseToSave() {
@@ -62,6 +63,8 @@ func (c *Calls) complete(ctx context.Context, call *Pending) (fault.Kind, error)
 			return fault.Database, err
 		}
 	}
+
+	delete(c.unanswered, call.ID)
 	return noFault, nil
 }
 
@@ -73,6 +76,7 @@ func (c *Calls) initOnFirstCall() {
 
 	c.made = make(map[ID]*madeCall)
 	c.unmade = make(map[ID]Intent)
+	c.unanswered = make(map[ID]bool)
 	c.holder = watermill.NewUUID()
 }
 
@@ -82,8 +86,8 @@ func (c *Calls) initOnFirstCall() {
 func (c *Calls) obtainResponse(ctx context.Context, call *Pending) (_ fault.Kind, err error) {
 	if err := c.breakers.admit(call); err != nil {
 		// A call that already has a record may go ahead, since it can't add to the calls that an
-		// operator has to resolve.
-		if !c.Ledger.WasBegun(ctx, call.ID) {
+		// operator has to resolve. If the lookup fails, the call waits like a new one.
+		if wasBegun, _ := c.Ledger.WasBegun(ctx, call.ID); !wasBegun {
 			return fault.Handler, err
 		}
 	}

@@ -196,7 +196,11 @@ func (d *delivery) finish(outcome event.Outcome, messages []*message.Message) at
 
 	d.result.Outcome = outcome
 	d.result.Produced = len(messages)
-	d.report(outcome, nil)
+	if outcome == event.Processed && d.final.hasBegun() {
+		d.reportFinalFailure()
+	} else {
+		d.report(outcome, nil)
+	}
 
 	return attemptResult{messages: messages}
 }

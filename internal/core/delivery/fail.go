@@ -22,10 +22,7 @@ func (d *delivery) fail(kind fault.Kind, err error) error {
 		d.logFailure(err, redeliveries)
 	}
 
-	d.result.MayExit = func() bool {
-		return d.arrival.MayExit(d.Ctx)
-	}
-	d.report(failureOutcome(kind, err), err)
+	d.reportFailure(failureOutcome(kind, err), err)
 
 	hasHandlerContext := d.hasHandlerContext()
 	d.arrival.PrepareDeadLetter(d.msg, hasHandlerContext)

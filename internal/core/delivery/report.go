@@ -52,6 +52,14 @@ func (d *delivery) report(outcome event.Outcome, err error) {
 	}
 }
 
+// reportFailure reports an event whose error the listeners have to save, since it isn't parked.
+func (d *delivery) reportFailure(outcome event.Outcome, err error) {
+	d.result.MayExit = func() bool {
+		return d.arrival.MayExit(d.Ctx)
+	}
+	d.report(outcome, err)
+}
+
 // Info identifies the current attempt in logs and metrics. It implements [progress.Subject].
 func (d *delivery) Info() event.Info {
 	return event.Info{

@@ -58,7 +58,7 @@ func (d *delivery) handleFailure(kind fault.Kind, cause error) (shouldRetry bool
 	if step.Action == retry.Again {
 		step.Action = retry.FinalAction(step.Fault, cause, d.situation())
 	}
-	return d.routeFailure(step, cause)
+	return d.routeFailure(step, kind, cause)
 }
 
 // nextStep asks the retry policy what should follow the failed attempt.
@@ -139,8 +139,8 @@ func (d *delivery) waitBriefly(delay retry.Wait, err error) (shouldRetry bool) {
 }
 
 // routeFailure sends the message where step says. It asks for another attempt only if the event
-// should have been parked but wasn't.
-func (d *delivery) routeFailure(step retry.Step, cause error) (shouldRetry bool, err error) {
+// should have been parked but wasn't, or to run the handler's OnFinalFailure callbacks.
+func (d *delivery) routeFailure(step retry.Step, kind fault.Kind, cause error) (shouldRetry bool, err error) {
 	// The handler swallowed a data error, such as a constraint violation, so it may have told its
 	// client that the command was refused. A later retry must not execute the command after all.
 	if fault.IsHiddenRefusal(cause) {
@@ -150,6 +150,11 @@ func (d *delivery) routeFailure(step retry.Step, cause error) (shouldRetry bool,
 	if step.Fault == fault.Handler {
 		d.calls.EndFailed()
 	}
+
+	if d.isFinalFailure(step, kind, cause) {
+		return d.beginFinalFailure(cause), nil
+	}
+	cause = d.final.addCause(step.Fault, cause)
 
 	switch step.Action { //nolint:exhaustive // The default is Nack.
 	case retry.Park:

@@ -62,6 +62,9 @@ type delivery struct {
 	// calls tracks the external calls that the handler requests through Call.Once.
 	calls calls.Calls
 
+	// final takes over from the handler once the event has failed for good.
+	final finalFailure
+
 	// watch times the steps of an attempt and reports long waits.
 	watch progress.Watch
 }

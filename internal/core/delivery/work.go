@@ -29,6 +29,8 @@ func (d *delivery) withTransaction(ctx context.Context, tx transaction.Tx) *hand
 		Events:  d.runner.Events,
 		Tracer:  d.runner.Tracer,
 		Logger:  d.runner.Logger,
+
+		IsFailureCallback: d.final.hasBegun(),
 	}
 }
 
@@ -53,9 +55,15 @@ func (d *delivery) Admit() error {
 	return d.parker.Admit(d.runner.Retention)
 }
 
-// Handle calls the user's handler.
+// Handle calls the user's handler, or its OnFinalFailure callbacks.
 func (d *delivery) Handle(handlerCtx *handlerctx.Context) (messages []*message.Message, err error) {
 	d.runner.Tracer.Handle(d.Info(), handlerCtx.Tx, func() {
+		if d.final.hasBegun() {
+			err = d.final.lastRun.RunFailureCallbacks(handlerCtx, d.final.cause)
+			return
+		}
+
+		d.final.lastRun = handlerCtx
 		messages, err = d.next(d.msg)
 	})
 	return messages, err

@@ -58,6 +58,10 @@ type Result struct {
 	IsDeadlock bool
 	IsParked   bool
 
+	// IsFailureHandled reports whether a failed event has a claim all the same, because its
+	// OnFinalFailure callbacks have committed.
+	IsFailureHandled bool
+
 	// IsParkedRetry reports whether the attempt retried a parked event, rather than a message from
 	// the broker.
 	IsParkedRetry bool

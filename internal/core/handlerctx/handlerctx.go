@@ -46,11 +46,17 @@ type Context struct {
 	// Events reads the event IDs of outgoing messages the way this handler would.
 	Events *event.Reader
 
+	// IsFailureCallback reports whether the [OnFinalFailure] callbacks run in the handler's place.
+	IsFailureCallback bool
+
+	// successor is the context in which this run's [OnFinalFailure] callbacks were last called.
+	successor atomic.Pointer[Context]
+
 	// isAfterCommit is true while the [AfterCommit] callbacks are running.
 	isAfterCommit atomic.Bool
 
-	// mu guards the fields below. Nothing is added to afterCommit or wakers once the handler has
-	// returned, so from then on those two are used without the lock.
+	// mu guards the fields below. No callbacks or wakers are added once the handler has returned,
+	// so from then on they're used without the lock.
 	mu sync.Mutex
 
 	state runState
@@ -61,6 +67,9 @@ type Context struct {
 	// afterCommit and wakers are called once the transaction has committed.
 	afterCommit []func(ctx context.Context) error
 	wakers      []Waker
+
+	// onFinalFailure is called if this run turns out to be the event's last.
+	onFinalFailure []FailureCallback
 
 	// runs lets [Context.Enter] detect a handler that runs twice in one transaction.
 	runs []handlerRun

@@ -52,6 +52,11 @@ func (c *Context) ReportLateUse() {
 		return
 	}
 
+	// No retry repeats the work of an [OnFinalFailure] callback, so it must not commit without it.
+	if successor := c.successor.Load(); successor != nil {
+		successor.ifRunning(func(*Context) { successor.markRollbackLocked(errHandlersTx) })
+	}
+
 	c.mu.Lock()
 	isWorkLost := c.state == stateSucceeded && c.rollbackCause == nil
 	c.mu.Unlock()

@@ -54,7 +54,12 @@ func Ask(ctx context.Context, call *calls.Pending) ([]byte, error) {
 	)
 	err := withRunningHandler(ctx, func(c *Context) {
 		c.Tracer.TxUsed(c)
-		response, callErr = c.Calls.Ask(call, c.rollbackCause)
+		if c.IsFailureCallback {
+			// The handler can still succeed after a crash, and a call such as a refund wouldn't roll back.
+			callErr = errCallInCallback
+		} else {
+			response, callErr = c.Calls.Ask(call, c.rollbackCause)
+		}
 		if callErr != nil {
 			c.markRollbackLocked(callErr)
 		}

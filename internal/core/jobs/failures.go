@@ -71,6 +71,13 @@ func NewFailures(log FailureLog, logger watermill.LoggerAdapter) *Failures {
 
 // Listen saves the error when an event fails, and deletes it when the event succeeds.
 func (f *Failures) Listen(ctx context.Context, result event.Result) {
+	// The event has a claim now, which the store has to know so that it keeps this error. Any
+	// earlier error is deleted below.
+	if result.IsFailureHandled {
+		result.Outcome = event.Processed
+		f.save(context.WithoutCancel(ctx), result)
+	}
+
 	switch result.Outcome {
 	case event.Processed, event.Duplicate:
 		f.isSweepDue.Store(true)

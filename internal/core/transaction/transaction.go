@@ -91,8 +91,10 @@ func handle(handlerCtx *handlerctx.Context, work Work) (handlerOutput, error) {
 		return handlerOutput{}, err
 	}
 
-	if err := handlerCtx.Calls.CheckAllUsed(); err != nil {
-		return handlerOutput{}, err
+	if !handlerCtx.IsFailureCallback {
+		if err := handlerCtx.Calls.CheckAllUsed(); err != nil {
+			return handlerOutput{}, err
+		}
 	}
 
 	// A commit would turn the redelivery that the handler asked for into a duplicate.

@@ -1,5 +1,5 @@
 // Package audit stores the audit log, which records the changes that operators make through the CLI
-// or the web UI.
+// or the web UI, and the events that OnFinalFailure callbacks have closed.
 //
 // The log is best effort. Its table may not exist yet, or the role may not have access to it, and
 // neither ever prevents a change. In both cases, the log reads as empty.
@@ -16,6 +16,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
+// FinalFailure is the action of an event whose OnFinalFailure callbacks have committed.
+const FinalFailure = "final-failure"
+
 // Subject identifies what an operator changed.
 type Subject struct {
 	// SubscriberID is empty for a call or an outbox message.
@@ -26,7 +29,7 @@ type Subject struct {
 	EventID string
 
 	// Position is where the message was in the broker or the outbox, or the time from which claims
-	// were forgotten. It's empty if unknown.
+	// were forgotten. It's empty if unknown. For a [FinalFailure], it holds the event's error.
 	Position string `json:",omitempty"`
 }
 

@@ -19,6 +19,14 @@ func (t *Table) Save(ctx context.Context, author *Author, subject Subject) error
 	})
 }
 
+// SaveFinalFailure records the error that an event's OnFinalFailure callbacks have handled. The
+// middleware has already logged it, so an inaccessible table isn't an error.
+func (t *Table) SaveFinalFailure(ctx context.Context, subscriberID, eventID, errorText string) error {
+	author := &Author{User: "OnFinalFailure", Action: FinalFailure}
+	subject := Subject{SubscriberID: subscriberID, EventID: eventID, Position: errorText}
+	return ignoreInaccessibleTable(t.Save(ctx, author, subject))
+}
+
 // Receipt is the outcome of [Table.SaveIn]. The zero value has nothing to report.
 type Receipt struct {
 	author  *Author

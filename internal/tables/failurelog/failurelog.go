@@ -17,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/background"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
@@ -31,6 +32,7 @@ type Table struct {
 	Statements Statements
 
 	tables *tables.Tables
+	audit  *audit.Table
 
 	// knownToExist caches a positive result of [Table.Exists].
 	knownToExist atomic.Bool
@@ -48,14 +50,19 @@ type listing struct {
 var _ idempotency.FailureLog = (*Table)(nil)
 
 // New returns the failure log of a store whose schema has the given version.
-func New(t *tables.Tables, version int) (*Table, error) {
+func New(t *tables.Tables, auditLog *audit.Table, version int) (*Table, error) {
 	forDialect := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)
 	statements, err := tables.Build(t, nil, forDialect)
 	if err != nil {
 		return nil, err
 	}
 
-	log := &Table{Statements: statements, tables: t, sweeps: background.NewShared[listing, []idempotency.FailedEvent]()}
+	log := &Table{
+		Statements: statements,
+		tables:     t,
+		audit:      auditLog,
+		sweeps:     background.NewShared[listing, []idempotency.FailedEvent](),
+	}
 	log.knownToExist.Store(version >= migrations.FailuresVersion)
 	return log, nil
 }
@@ -63,6 +70,12 @@ func New(t *tables.Tables, version int) (*Table, error) {
 // SaveFailure implements [idempotency.FailureLog].
 func (t *Table) SaveFailure(ctx context.Context, e idempotency.FailedEvent) error {
 	const action = "save why an event failed"
+
+	// The event has a claim, so in this table its error would be deleted as settled.
+	if e.Outcome == idempotency.Processed {
+		err := t.audit.SaveFinalFailure(ctx, e.SubscriberID, e.EventID, e.Error)
+		return tables.WrapError(action, err)
+	}
 
 	exists, err := t.Exists(ctx)
 	if err != nil {
@@ -122,7 +135,7 @@ func (t *Table) On(shard *tables.Tables) *Table {
 	}
 
 	// The first migration of a sharded store already creates the table.
-	log := &Table{Statements: t.Statements, tables: shard}
+	log := &Table{Statements: t.Statements, tables: shard, audit: t.audit.On(shard)}
 	log.knownToExist.Store(true)
 	return log
 }

@@ -152,8 +152,8 @@ func attachPool(t *tables.Tables, access tables.Access, limit conns.Limit) {
 func newParts(t *tables.Tables, version int, limit conns.Limit) (Parts, error) {
 	claimTable, claimsErr := claims.New(t)
 	callTable, callsErr := ledger.New(t)
-	failureTable, failuresErr := failurelog.New(t, version)
 	auditTable, auditErr := audit.New(t)
+	failureTable, failuresErr := failurelog.New(t, auditTable, version)
 	claimQueries, queriesErr := queries.New(t, claimTable, failureTable, auditTable)
 	parkedTable, parkedErr := parkedevents.New(t, auditTable, limit)
 	searcher, searchErr := search.New(t)

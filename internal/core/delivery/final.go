@@ -1,0 +1,122 @@
+package delivery
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/retry"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// These errors explain why a failed event's callbacks don't run.
+var (
+	errMayBeRetried = errors.New("other middleware or the broker may still retry the event; " +
+		"wrap the error in idempotency.Permanent if no retry can help, " +
+		"or enable parking so that the library knows which retry is the last")
+
+	errMayBeOutage = errors.New("an outage may have caused the failure; fix the cause and retry the event")
+
+	errNeedsOperator = errors.New("the event needs an operator's attention; follow the advice in its error")
+
+	errNoTimeLeft = errors.New("the message's context has expired; use Install, which gives each attempt its own timeout")
+)
+
+// finalFailure is the state of idempotency.OnFinalFailure for one delivery.
+type finalFailure struct {
+	// lastRun is the context of the handler's latest run, and holds the callbacks.
+	lastRun *handlerctx.Context
+
+	// cause is the error with which the event has failed for good. Once it's set, attempts run the
+	// callbacks instead of the handler.
+	cause error
+}
+
+func (f *finalFailure) hasBegun() bool {
+	return f.cause != nil
+}
+
+// addCause adds the handler's error to err, with which the callbacks' last attempt failed. It must
+// come after the retry policy has seen err, or a permanent cause would hide an outage.
+func (f *finalFailure) addCause(kind fault.Kind, err error) error {
+	if !f.hasBegun() || errors.Is(err, f.cause) {
+		return err
+	}
+
+	// If the callbacks aren't to blame, the event has to stay retryable, so only quote the cause.
+	cause := f.cause
+	if kind != fault.Handler && kind != fault.Message {
+		cause = errors.New(cause.Error())
+	}
+	return fmt.Errorf("%w; OnFinalFailure was handling this error: %w", err, cause)
+}
+
+// isFinalFailure reports whether the handler's OnFinalFailure callbacks should run instead of step.
+// If the library gives up on the event without them, it logs why. kind is the attempt's own
+// finding, before the retry policy's.
+func (d *delivery) isFinalFailure(step retry.Step, kind fault.Kind, cause error) bool {
+	if d.final.hasBegun() || !d.final.lastRun.HasFailureCallbacks() {
+		return false
+	}
+
+	wouldBeStuck := step.Action == retry.Park && d.parker.WouldBeStuck(d.claim, step.Fault, cause)
+	if step.Action != retry.Fail && !wouldBeStuck {
+		return false
+	}
+
+	err := d.checkFinal(step, kind, cause)
+
+	// An outer middleware.Retry would otherwise repeat the line for each of its attempts.
+	isRepeat := errors.Is(err, errMayBeRetried) && d.arrival.HasFailed.Load()
+	if err != nil && !isRepeat {
+		d.runner.Logger.Error("idempotency: not running the event's OnFinalFailure callback", err, d.Info().Fields())
+	}
+	return err == nil
+}
+
+// checkFinal returns an error unless it's safe to close an event that the library won't retry.
+func (d *delivery) checkFinal(step retry.Step, kind fault.Kind, cause error) error {
+	switch {
+	case step.Fault == fault.Message:
+		// This covers conflicts, uncertain calls and handlers that have committed part of their work.
+		return errNeedsOperator
+
+	case kind != fault.Handler:
+		// The policy eventually blames an unclear error on the event, but only to unblock the queue.
+		return errMayBeOutage
+
+	case step.Action == retry.Fail && !errors.Is(cause, fault.ErrPermanent):
+		return errMayBeRetried
+
+	case d.Ctx.Err() != nil && !d.IsRecalled():
+		return errNoTimeLeft
+
+	default:
+		return d.calls.CheckAllKnown(d.Ctx)
+	}
+}
+
+// beginFinalFailure makes the following attempts run the callbacks.
+func (d *delivery) beginFinalFailure(cause error) (shouldRetry bool) {
+	// The handler may only have failed because something that it needs has already shut down.
+	if wait.IsClosed(d.arrival.Closing) {
+		d.nack(cause)
+		return false
+	}
+
+	// Log before the commit, so that a crash can't hide why the event failed.
+	const line = "idempotency: event has failed for good; running its OnFinalFailure callback"
+	d.runner.Logger.Error(line, cause, d.Info().Fields())
+	d.report(event.Retried, cause)
+
+	d.final.cause = cause
+	return true
+}
+
+// reportFinalFailure tells the listeners that the callbacks have committed.
+func (d *delivery) reportFinalFailure() {
+	d.result.IsFailureHandled = true
+	d.reportFailure(event.Failed, d.final.cause)
+}
