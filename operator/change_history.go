@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -24,6 +25,11 @@ func listChanges(ctx context.Context, store Store, subscriberID string, limit in
 // auditSentence returns a sentence such as "ann discarded the event for shipping at 2026-01-02
 // 03:04:05 UTC."
 func auditSentence(record audit.Change) string {
+	if isFinalFailure(record) {
+		return "The event failed for good in " + display.Line(record.SubscriberID) +
+			" at " + display.ExactTime(record.ChangedAt) + ": " + display.Summary(record.Position)
+	}
+
 	// The record may come from a later release that has more actions.
 	phrase := "ran " + display.Line(record.Action)
 	if known, ok := actions[record.Action]; ok {
@@ -39,6 +45,22 @@ func auditSentence(record audit.Change) string {
 		text += " (" + display.Line(record.Position) + ")"
 	}
 	return text + "."
+}
+
+func isFinalFailure(record audit.Change) bool {
+	return record.Action == audit.FinalFailure
+}
+
+// finalFailureOf returns the record of the failure that left a claim, or nil if the claim came about
+// in another way. An older record belongs to a claim that has since been deleted.
+func finalFailureOf(claim *idempotency.Record, records []audit.Change) *audit.Change {
+	for _, record := range records {
+		isSameEvent := record.SubscriberID == claim.SubscriberID && record.EventID == claim.EventID
+		if isSameEvent && isFinalFailure(record) && !record.ChangedAt.Before(claim.ClaimedAt) {
+			return &record
+		}
+	}
+	return nil
 }
 
 func authorName(record audit.Change) string {

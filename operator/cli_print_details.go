@@ -7,6 +7,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -25,7 +26,7 @@ func (p printer) printLookupSubject(result *lookupResult) {
 		p.printFailureGroup(result.FailedGroup)
 	}
 	for _, record := range result.Records {
-		p.printClaim(result.Heading(record.Key), record)
+		p.printClaim(result.Heading(record.Key), record, finalFailureOf(record, result.Changes))
 	}
 	for _, event := range result.Failed {
 		p.printFailure(result.Heading(event.Key), event)
@@ -151,11 +152,20 @@ func (p printer) printGroupErrors(list parked.Errors) {
 	p.printField("", omittedErrors(list))
 }
 
-func (p printer) printClaim(heading string, record *idempotency.Record) {
+// printClaim prints a claim. finalFailure may be nil.
+func (p printer) printClaim(heading string, record *idempotency.Record, finalFailure *audit.Change) {
+	reason := claimReason(record, "it")
+	if finalFailure != nil {
+		reason = finalFailureReason(finalFailure)
+	}
+
 	topic := cmp.Or(display.Line(topicOf(record)), "unknown")
 	fmt.Fprintf(p.out, "%s skips redeliveries, because %s (%s, topic %s).\n",
-		heading, claimReason(record, "it"), display.ExactTime(record.ClaimedAt), topic)
+		heading, reason, display.ExactTime(record.ClaimedAt), topic)
 
+	if finalFailure != nil {
+		p.printField("error", finalFailure.Position)
+	}
 	if len(record.Produced) > 0 {
 		fmt.Fprintf(p.out, "  %s not published yet\n", display.Plural(len(record.Produced), "message"))
 	}

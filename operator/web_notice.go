@@ -3,6 +3,7 @@ package operator
 import (
 	"context"
 	"net/url"
+	"slices"
 	"strconv"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -139,6 +140,12 @@ func readSingleRetry(ctx context.Context, store Store, table *parking.Table, que
 	if record == nil || parking.IsDiscarded(record) {
 		return notice{text: "The event is no longer parked."}, nil
 	}
+
+	changes := newFinder(store, firstPageNumber, noPayload).readChanges(ctx, key.EventID, key.EventID)
+	if failure := finalFailureOf(record, changes); failure != nil {
+		const text = "The retry failed for good, so the event's OnFinalFailure callback ran: "
+		return notice{text: text + display.Summary(failure.Position)}, nil
+	}
 	return notice{text: "The retry succeeded. The event is processed."}, nil
 }
 
@@ -159,8 +166,19 @@ func readBulkRetry(ctx context.Context, store Store, query url.Values) (notice, 
 	case progress.Failed > 0:
 		text += " has ended. Since it began, " + display.Plural(progress.Failed, "parked event") +
 			" of this subscriber failed."
+	case endsWithFinalFailure(ctx, store, query.Get(paramOwner)):
+		text += " has ended. Since it began, at least one event has failed for good; see the handler's audit log."
 	default:
 		text += " has ended, and none failed."
 	}
 	return notice{text: text, isRetryPending: progress.Due > 0}, nil
+}
+
+// endsWithFinalFailure reports whether an OnFinalFailure callback has run since the latest change
+// to a handler's events, such as a retry. Its event has left the parking table as if it had
+// succeeded.
+func endsWithFinalFailure(ctx context.Context, store Store, subscriberID string) bool {
+	// The audit log is best effort, so the notice does without it after an error.
+	latest, _ := listChanges(ctx, store, subscriberID, 1)
+	return slices.ContainsFunc(latest, isFinalFailure)
 }
