@@ -153,6 +153,11 @@ func (d *delivery) handleAndCommit(ctx context.Context, tx transaction.Tx) attem
 	handlerCtx := d.withTransaction(ctx, tx)
 	end := transaction.Run(d.Ctx, tx, handlerCtx, d, &d.watch)
 
+	// Unlike a retry, a callback isn't expected to repeat the failed attempt's writes.
+	if d.final.hasBegun() {
+		end.Writes = event.NoKnownWrite
+	}
+
 	end.LogIfCutShort(handlerCtx)
 	d.runner.Tracer.Ended(d.Info(), end.Writes, end.Err == nil)
 	d.unknownCommit = end.UnknownCommit
