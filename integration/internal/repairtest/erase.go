@@ -52,6 +52,8 @@ func erasure(t *testing.T, d dbtest.Driver) {
 		s.park(id, "\xff"+address)
 		s.run("skip", "label", "signed-up/"+address)
 		require.NoError(t, s.SaveFailure(t.Context(), idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "label", EventID: id}, Error: address}))
+		finalFailure := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "label", EventID: id}, Outcome: idempotency.Processed, Error: address}
+		require.NoError(t, s.SaveFailure(t.Context(), finalFailure))
 		require.NoError(t, dbtest.Claim(t, s.Backend, id).Commit(t.Context(), []*message.Message{message.NewMessage("1", []byte(address))}))
 	}
 	contents, ids := erasingStatements(t, d)
@@ -63,6 +65,7 @@ func erasure(t *testing.T, d dbtest.Driver) {
 
 	dbtest.ExecuteAll(t, s.Pool, contents...)
 	requireOneRow("parked", "failure", "produced_message", "outbox", "outbox_delayed", "call where request like '%example%'")
+	requireOneRow("change where position like '%example%'")
 	require.ErrorContains(t, greet("kari@example.com"), "its saved request was erased")
 	require.Equal(t, 2, calls)
 
