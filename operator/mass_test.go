@@ -187,6 +187,25 @@ func TestOnlyDiscardsLookDangerous(t *testing.T) {
 	}
 }
 
+func TestPageShowsAFinalFailure(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.Send(t, "placed/1", "<O-1>", "")
+	s.Send(t, "placed/2", "O-2", "")
+	s.GivesUp.Store(true)
+	awaitText := func(query, text string) {
+		await.True(t, func() bool { return strings.Contains(s.get(t, query), text) }, text)
+	}
+
+	awaitText(s.submit(t, "?do=retry&of=ship&id=1", ""), "The retry failed for good")
+	awaitText(s.submit(t, "?do=retry-all&of=ship", ""), "at least one event has failed for good")
+
+	page := s.get(t, "?event=placed/1")
+	require.Regexp(t, `(?s)its OnFinalFailure callback ran.*<dt>Error</dt>.*no rate for &lt;O-1&gt;.*Audit log`, page)
+	require.NotContains(t, page, "processed the event")
+	require.Regexp(t, `The event failed for good in ship at .*: no rate for O-2`, s.get(t, "?changes=ship"))
+}
+
 func TestPageShowsHowARetryEnded(t *testing.T) {
 	t.Parallel()
 	s := newShop(t)

@@ -16,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/backgroundtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/finaltest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/migrationtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
@@ -89,4 +90,9 @@ func TestSearch(t *testing.T) {
 func TestCanceledStatements(t *testing.T) {
 	t.Parallel()
 	unprotectedtest.RunCanceledStatements(t, bothStores)
+}
+
+func TestFinalFailures(t *testing.T) {
+	t.Parallel()
+	finaltest.Run(t, bothStores.WithWAL())
 }

@@ -34,6 +34,7 @@ func Run(t *testing.T, open func(t *testing.T) *sql.DB) {
 		"LeftoversArePublished":             testLeftoversOfShards,
 		"FailuresAreBounded":                testFailuresOfShards,
 		"OperatorsFindEvents":               testOperatorsOfShards,
+		"OperatorsFindFinalFailures":        testFinalFailureOnShards,
 		"SearchReachesAllShards":            testSearchOfShards,
 		"SkipIsRecorded":                    testSkipOnShards,
 		"RecoveryReachesAllShards":          testRecoveryOnShards,
@@ -171,6 +172,23 @@ func testFailuresOfShards(t *testing.T, s Shop) {
 	require.NoError(t, err)
 	s.RequireRows(t, 1000, "idempotency_failure")
 	s.RequireRows(t, 1, "idempotency_failure where times = 12")
+}
+
+func testFinalFailureOnShards(t *testing.T, s Shop) {
+	t.Helper()
+	markFailed := func(ctx context.Context, _ error) error { return s.Insert(ctx, LowCustomer, "failed") }
+
+	_, err := s.Deliver(t, "E-7", LowCustomer, func(msg *message.Message) ([]*message.Message, error) {
+		return nil, errors.Join(idempotency.OnFinalFailure(msg.Context(), markFailed), idempotency.Permanent(errors.New("no such card")))
+	})
+
+	require.NoError(t, err)
+	s.RequireRows(t, 1, "label where name = 'failed'")
+	await.True(t, func() bool {
+		var out strings.Builder
+		err := operator.Run(t.Context(), s.Store, []string{"event", "E-7"}, nil, &out)
+		return err == nil && strings.Contains(out.String(), "its OnFinalFailure callback ran")
+	})
 }
 
 func testOperatorsOfShards(t *testing.T, s Shop) {

@@ -13,6 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/backgroundtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/finaltest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/migrationtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/ormtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
@@ -97,4 +98,9 @@ func TestSearch(t *testing.T) {
 func TestCanceledStatements(t *testing.T) {
 	t.Parallel()
 	unprotectedtest.RunCanceledStatements(t, dbtest.Drivers{dbtest.MySQL})
+}
+
+func TestFinalFailures(t *testing.T) {
+	t.Parallel()
+	finaltest.Run(t, drivers)
 }

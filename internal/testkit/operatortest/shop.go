@@ -1,6 +1,7 @@
 package operatortest
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"sync"
@@ -22,6 +23,9 @@ import (
 type Shop struct {
 	IsFixed atomic.Bool
 
+	// GivesUp makes the handler register an OnFinalFailure callback.
+	GivesUp atomic.Bool
+
 	site   *Site
 	broker *gochannel.GoChannel
 }
@@ -42,6 +46,11 @@ func NewShop(t *testing.T, site *Site, options ...idempotency.Option) *Shop {
 	router.AddConsumerHandler("ship", "orders", lot.Subscriber("ship", s.broker), func(msg *message.Message) error {
 		if s.IsFixed.Load() {
 			return nil
+		}
+		if s.GivesUp.Load() {
+			if err := idempotency.OnFinalFailure(msg.Context(), func(context.Context, error) error { return nil }); err != nil {
+				return err
+			}
 		}
 		return idempotency.Permanent(errors.New("no rate for " + msg.Metadata.Get("order")))
 	})
