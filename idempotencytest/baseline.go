@@ -2,6 +2,7 @@ package idempotencytest
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -149,8 +150,8 @@ func (t *crashTest) logLeftOutHandlers() {
 	}
 }
 
-// logUnprocessedEvents logs the events that left no claim. They don't fail the test, because the
-// user may be delivering a duplicate or a bad event on purpose.
+// logUnprocessedEvents logs the events that left no claim or failed for good. They don't fail the
+// test, because the user may be delivering a duplicate or a bad event on purpose.
 func (t *crashTest) logUnprocessedEvents() {
 	reason := "it was skipped as a duplicate, parked or dead-lettered"
 	if errs := t.baseline.allErrors(); len(errs) > 0 {
@@ -161,6 +162,11 @@ func (t *crashTest) logUnprocessedEvents() {
 		if t.baseline.claimsAddedBy(i) == 0 {
 			t.logNotTried(fmt.Sprintf("event %d", i+1), reason)
 		}
+	}
+
+	failures := t.baseline.finalFailures
+	for _, id := range slices.Sorted(maps.Keys(failures)) {
+		t.logNotTried(fmt.Sprintf("a success of event %q", id), "its OnFinalFailure callback ran instead: "+failures[id])
 	}
 }
 

@@ -71,6 +71,7 @@ func (s *Service) observeHandler(next message.HandlerFunc) message.HandlerFunc {
 
 		if handlerCtx := handlerctx.From(msg.Context()); handlerCtx != nil {
 			handlerCtx.Tracer = lateWorkTracer{Tracer: handlerCtx.Tracer, test: s.test}
+			defer handlerCtx.WrapFailureCallbacks(s.observeCallback)
 		}
 
 		var produced []*message.Message
@@ -79,6 +80,14 @@ func (s *Service) observeHandler(next message.HandlerFunc) message.HandlerFunc {
 			return err
 		})
 		return produced, err
+	}
+}
+
+// observeCallback has an OnFinalFailure callback checked like a handler.
+func (s *Service) observeCallback(callback handlerctx.FailureCallback) handlerctx.FailureCallback {
+	return func(ctx context.Context, cause error) error {
+		s.run.recordFinalFailure(handlerctx.From(ctx).Key.EventID, cause)
+		return s.callHandler(func() error { return callback(ctx, cause) })
 	}
 }
 

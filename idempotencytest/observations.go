@@ -58,9 +58,12 @@ type observations struct {
 	// handlerErrors describes each failed attempt and each event that a PoisonQueue has taken.
 	handlerErrors []string
 
-	// harmlessErrors describes the swallowed SQL errors that didn't fail their attempt. They may
-	// explain a finding, but are no reason to give up on the run.
+	// harmlessErrors describes the swallowed SQL errors that didn't fail their attempt, and the
+	// final failures. They may explain a finding, but are no reason to give up on the run.
 	harmlessErrors []string
+
+	// finalFailures has the error of each event whose OnFinalFailure callback ran, by event ID.
+	finalFailures map[string]string
 
 	// pendingCallError is the last error that Call.Once used to request an external call. That's
 	// not a failure, so it isn't in handlerErrors.
@@ -81,6 +84,7 @@ func newObservations() *observations {
 	return &observations{
 		effectKeys:         make(map[string]bool),
 		handledAloneByKind: make(map[batchKind][]idempotency.Key),
+		finalFailures:      make(map[string]string),
 		gaveUp:             make(chan struct{}),
 	}
 }
@@ -124,6 +128,16 @@ func (o *observations) handlerReturned(err error, failure sqlFailure) {
 	if hasFailedTooOften(o.handlerErrors) && !wait.IsClosed(o.gaveUp) {
 		close(o.gaveUp)
 	}
+}
+
+func (o *observations) recordFinalFailure(eventID string, cause error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	text := cause.Error()
+	o.finalFailures[eventID] = text
+	o.harmlessErrors = append(o.harmlessErrors, text)
+	o.handlerErrors = slices.DeleteFunc(o.handlerErrors, func(other string) bool { return other == text })
 }
 
 // isPendingCall recognizes [calls.ErrPending] by its text, because a handler may wrap it with %v.

@@ -28,6 +28,16 @@ func OnFinalFailure(ctx context.Context, fn FailureCallback) error {
 	})
 }
 
+// WrapFailureCallbacks lets idempotencytest observe the callbacks that have been registered so far,
+// since they don't pass through the router's middleware.
+func (c *Context) WrapFailureCallbacks(wrap func(FailureCallback) FailureCallback) {
+	c.ifRunning(func(*Context) {
+		for i, callback := range c.onFinalFailure {
+			c.onFinalFailure[i] = wrap(callback)
+		}
+	})
+}
+
 // HasFailureCallbacks reports whether the handler, which must have returned, called
 // [OnFinalFailure]. c may be nil.
 func (c *Context) HasFailureCallbacks() bool {
