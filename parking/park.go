@@ -44,6 +44,15 @@ func (h *messageHooks) Park(ctx context.Context, verdict parked.Verdict) (parked
 	return failure.State, nil
 }
 
+// StoredError implements [parked.Hooks].
+func (h *messageHooks) StoredError(ctx context.Context) (string, error) {
+	events, err := h.sub.table.List(ctx, parked.Query{ID: h.retry.ID, Limit: 1})
+	if len(events) == 0 {
+		return "", err
+	}
+	return events[0].Error, err
+}
+
 // WouldBeStuck implements [parked.Hooks].
 func (h *messageHooks) WouldBeStuck(verdict parked.Verdict) bool {
 	return h.planRetry(verdict).State == parked.Stuck

@@ -191,6 +191,20 @@ func TestFailureThatIsNotFinal(t *testing.T) {
 		require.Empty(t, b.store.Effects())
 	})
 
+	inBubble(t, "NestedHandler", func(t *testing.T) {
+		b := setup(t, subscriber)
+		inner := b.Middleware.Middleware(withCallback(markFailed, failsWith(errNoAddress)))
+
+		err := b.deliverTo(writeThen(func(msg *message.Message) ([]*message.Message, error) {
+			part := order("part")
+			part.SetContext(msg.Context())
+			return inner(part)
+		}))
+
+		require.ErrorIs(t, err, errNoAddress)
+		require.Empty(t, b.store.Effects())
+	})
+
 	inBubble(t, "ExpiredContextWithoutInstall", func(t *testing.T) {
 		b := setup(t, subscriber)
 		slow := withCallback(markFailed, func(*message.Message) ([]*message.Message, error) {

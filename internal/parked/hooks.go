@@ -42,6 +42,10 @@ type Hooks interface {
 	// Gate returns a new [Gate] for the store to check along with the claim.
 	Gate() *Gate
 
+	// StoredError reads the error that the event was last parked with. It may only be called for a
+	// retry.
+	StoredError(ctx context.Context) (string, error)
+
 	// WouldBeStuck reports whether Park would end the event's retries. It may be called at any time.
 	WouldBeStuck(verdict Verdict) bool
 

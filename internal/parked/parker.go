@@ -182,6 +182,15 @@ func checkExpiredClaim(retry *Leased, retention *time.Duration) error {
 	return nil
 }
 
+// StoredError returns the error that the event was last parked with, or "" if the message comes
+// from the broker.
+func (p *Parker) StoredError(ctx context.Context) (string, error) {
+	if !p.IsRetry() {
+		return "", nil
+	}
+	return p.hooks.StoredError(ctx)
+}
+
 // WouldBeStuck reports whether [Parker.Park] would leave the event waiting for an operator.
 func (p *Parker) WouldBeStuck(claim event.Claim, kind fault.Kind, cause error) bool {
 	return p.CanPark() && p.hooks.WouldBeStuck(newVerdict(claim, kind, cause, p.reachedHandler))

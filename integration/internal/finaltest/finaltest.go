@@ -27,10 +27,12 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"FollowsTheLastParkedRetry":  testFollowsTheLastParkedRetry,
 		"FailedCallbackLeavesStuck":  testFailedCallbackLeavesStuck,
 		"HandlersVariablesAreCaught": testHandlersVariablesAreCaught,
+		"EarlierCallLeavesStuck":     testEarlierCallLeavesStuck,
 	})
 	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{
-		"SwallowedErrorAndLostConnection": testSwallowedErrorAndLostConnection,
-		"QueryTimeoutLeavesStuck":         testQueryTimeoutLeavesStuck,
+		"SwallowedErrorIsNotFinal":       testSwallowedErrorIsNotFinal,
+		"CallbackOutlastsLostConnection": testCallbackOutlastsLostConnection,
+		"QueryTimeoutLeavesStuck":        testQueryTimeoutLeavesStuck,
 	})
 	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"NeedsNoAuditLog": testNeedsNoAuditLog})
 }
@@ -137,17 +139,56 @@ func testHandlersVariablesAreCaught(t *testing.T, d dbtest.Driver) {
 	s.awaitEffects(t, map[string]int{"dead letter": len(mistakes)})
 }
 
-func testSwallowedErrorAndLostConnection(t *testing.T, d dbtest.Driver) {
+// Both events' first calls fail, but only event 2 goes on to learn what became of its call.
+func testEarlierCallLeavesStuck(t *testing.T, d dbtest.Driver) {
 	s := open(t, d)
-	var callbacks atomic.Int64
+	provider := failInTurn(idempotency.ErrNotExecuted, nil, errCarrier)
+	var calls atomic.Int64
+	capture := idempotency.Call[string, string]{Name: "capture", Do: func(context.Context, string, string) (string, error) {
+		calls.Add(1)
+		return "receipt", provider(nil)
+	}}
+	s.start(t, s.withParking(), func(msg *message.Message) error {
+		if calls.Load() < 3 {
+			if _, err := capture.Once(msg.Context(), msg.UUID, ""); err != nil {
+				return err
+			}
+		}
+		return errNoAddress
+	})
+
+	s.send(t, "2")
+	s.awaitRows(t, 0, "idempotency_parked")
+	s.send(t, "1")
+
+	s.awaitRows(t, 1, "idempotency_parked where state = 'stuck'")
+	s.awaitEffects(t, map[string]int{"failed": 1, "OrderFailed": 1})
+	s.log.Await(t, "not running the event's OnFinalFailure callback", "capture/1", "this retry didn't reach it")
+}
+
+func testSwallowedErrorIsNotFinal(t *testing.T, d dbtest.Driver) {
+	s := open(t, d)
 	s.start(t, s.broker, func(msg *message.Message) error {
 		_ = s.exec(msg.Context(), "select 1 / 0")
-		return idempotency.OnFinalFailure(msg.Context(), func(ctx context.Context, _ error) error {
-			if callbacks.Add(1) == 1 {
-				return s.exec(ctx, "select pg_terminate_backend(pg_backend_pid())")
-			}
-			return nil
-		})
+		return nil
+	})
+
+	s.send(t, "1")
+
+	dbtest.RequireEffects(t, s.db.Backend, map[string]int{"dead letter": 1})
+}
+
+func testCallbackOutlastsLostConnection(t *testing.T, d dbtest.Driver) {
+	s := open(t, d)
+	var callbacks atomic.Int64
+	disconnectOnce := func(ctx context.Context, _ error) error {
+		if callbacks.Add(1) == 1 {
+			return s.exec(ctx, "select pg_terminate_backend(pg_backend_pid())")
+		}
+		return nil
+	}
+	s.start(t, s.broker, func(msg *message.Message) error {
+		return errors.Join(errNoAddress, idempotency.OnFinalFailure(msg.Context(), disconnectOnce))
 	})
 
 	s.send(t, "1")

@@ -6,7 +6,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // ErrPending ends a run of the handler that has asked for a new call.
@@ -89,17 +88,29 @@ func (c *Calls) CheckAllUsed() error {
 // CheckAllKnown returns an error if one of the delivery's calls may have been executed without the
 // handler's latest run learning its response. The caller must not hold a connection.
 func (c *Calls) CheckAllKnown(ctx context.Context) error {
-	ctx, cancel := wait.Detached(ctx)
-	defer cancel()
-
 	// Even if this delivery didn't execute a call, an earlier one may have. Only the ledger knows.
-	for id := range c.unanswered {
+	for id := range c.tried {
+		if made := c.made[id]; made != nil && made.response != nil {
+			continue
+		}
+
 		wasBegun, err := c.Ledger.WasBegun(ctx, id)
 		if wasBegun || err != nil {
 			return fault.WithCallID(id, errors.Join(fault.ErrUncertain, err))
 		}
 	}
 	return c.CheckAllUsed()
+}
+
+// HasTried reports whether the delivery has tried to get a call's response. id is in the format of
+// [ID.String].
+func (c *Calls) HasTried(id string) bool {
+	for tried := range c.tried {
+		if tried.String() == id {
+			return true
+		}
+	}
+	return false
 }
 
 // joinSeries finds the event's series when the delivery first needs it.

@@ -69,8 +69,8 @@ type Calls struct {
 	// the ledger. These are the only records that it ever deletes.
 	unmade map[ID]Intent
 
-	// unanswered holds the calls for which this delivery has failed to get a response.
-	unanswered map[ID]bool
+	// tried holds the calls for which this delivery has tried to get a response.
+	tried map[ID]bool
 
 	// run is the number of the handler's current run.
 	run int

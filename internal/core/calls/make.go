@@ -44,7 +44,7 @@ func (c *Calls) complete(ctx context.Context, call *Pending) (fault.Kind, error)
 
 	c.initOnFirstCall()
 	call.Holder = c.holder
-	c.unanswered[call.ID] = true
+	c.tried[call.ID] = true
 
 	// An earlier attempt may have obtained the response and then failed to save it.
 	if !call.hasResponseToSave() {
@@ -63,8 +63,6 @@ func (c *Calls) complete(ctx context.Context, call *Pending) (fault.Kind, error)
 			return fault.Database, err
 		}
 	}
-
-	delete(c.unanswered, call.ID)
 	return noFault, nil
 }
 
@@ -76,7 +74,7 @@ func (c *Calls) initOnFirstCall() {
 
 	c.made = make(map[ID]*madeCall)
 	c.unmade = make(map[ID]Intent)
-	c.unanswered = make(map[ID]bool)
+	c.tried = make(map[ID]bool)
 	c.holder = watermill.NewUUID()
 }
 

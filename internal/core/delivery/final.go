@@ -21,6 +21,12 @@ var (
 
 	errNeedsOperator = errors.New("the event needs an operator's attention; follow the advice in its error")
 
+	errHasCaller = errors.New("the handler that called this one would take that for a success; " +
+		"register the callback in the calling handler")
+
+	errCallNotReached = errors.New("the previous retry failed in this call, and this retry didn't reach it; " +
+		"check whether the call was executed, and then retry the event")
+
 	errNoTimeLeft = errors.New("the message's context has expired; use Install, which gives each attempt its own timeout")
 )
 
@@ -83,6 +89,13 @@ func (d *delivery) checkFinal(step retry.Step, kind fault.Kind, cause error) err
 		// This covers conflicts, uncertain calls and handlers that have committed part of their work.
 		return errNeedsOperator
 
+	case fault.IsHiddenRefusal(cause):
+		// It was the library that made this error permanent, and a redelivery could still succeed.
+		return errNeedsOperator
+
+	case d.caller.IsRunning():
+		return errHasCaller
+
 	case kind != fault.Handler:
 		// The policy eventually blames an unclear error on the event, but only to unblock the queue.
 		return errMayBeOutage
@@ -94,8 +107,26 @@ func (d *delivery) checkFinal(step retry.Step, kind fault.Kind, cause error) err
 		return errNoTimeLeft
 
 	default:
-		return d.calls.CheckAllKnown(d.Ctx)
+		return d.checkCalls()
 	}
+}
+
+// checkCalls returns an error if an external call may have been executed without the handler
+// knowing. The ledger doesn't say which event made a call, so a parked event's stored error is the
+// only trace of an earlier delivery's.
+func (d *delivery) checkCalls() error {
+	ctx, cancel := wait.Detached(d.Ctx)
+	defer cancel()
+
+	storedError, err := d.parker.StoredError(ctx)
+	if err != nil {
+		return err
+	}
+	if id := fault.ParseCallID(storedError); id != "" && !d.calls.HasTried(id) {
+		return fmt.Errorf("call %q: %w", id, errCallNotReached)
+	}
+
+	return d.calls.CheckAllKnown(ctx)
 }
 
 // beginFinalFailure makes the following attempts run the callbacks.
