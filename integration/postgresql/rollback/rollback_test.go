@@ -16,6 +16,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
@@ -33,6 +34,30 @@ func TestSwallowedPassingFaultIsRetried(t *testing.T) {
 			s.requireRetryAfter(t, func(ctx context.Context) error {
 				return s.db.inTx(ctx, func(exec func(string) error) error { return exec(fault) })
 			})
+		}
+	})
+}
+
+func TestRecoveryFromAPassingFaultIsNotCalledIgnoring(t *testing.T) {
+	t.Parallel()
+	eachClient(t, func(t *testing.T, s *service) {
+		t.Helper()
+		for _, state := range []string{"40P01", "55P03"} {
+			handler := func(ctx context.Context) {
+				for _, text := range []string{raise(state), s.insert("1")} {
+					_ = s.db.inTx(ctx, func(exec func(string) error) error { return exec(text) })
+				}
+			}
+
+			err := s.deliverUntilNack(t, handler)
+
+			require.ErrorContains(t, err, state)
+			require.ErrorContains(t, err, "even if the handler recovers")
+			require.NotContains(t, err.Error(), "ignored")
+			require.Empty(t, s.takeRows(t))
+
+			require.NoError(t, s.deliver(t, withoutOption, handler))
+			require.Len(t, s.takeRows(t), 1)
 		}
 	})
 }
@@ -160,13 +185,31 @@ func TestSubtransactionsFitInTheCache(t *testing.T) {
 	}
 }
 
+func TestSelectIntoCountsTowardTheLimit(t *testing.T) {
+	t.Parallel()
+	s := open(t, "pgx")
+	formats := []string{"SELECT 1 INTO %s.copy_%d", "with one as (select 1) select * into %s.copy_%d from one"}
+
+	err := s.deliver(t, readCommitted, func(ctx context.Context) {
+		for i := range 70 {
+			_ = s.db.exec(ctx, fmt.Sprintf(formats[i%2], s.schema, i))
+		}
+	})
+	require.NoError(t, err)
+
+	ids, err := s.onPool.query(t.Context(),
+		"select count(distinct xmin::text) from pg_class where relname like 'copy%' and relnamespace = '"+s.schema+"'::regnamespace")
+	require.NoError(t, err)
+	require.Equal(t, 60+1, ids)
+}
+
 func TestOnlyWritesCountTowardTheLimit(t *testing.T) {
 	t.Parallel()
 	s := open(t, "pgx")
 	writeTwice := func(rows int) error {
 		return s.deliver(t, readCommitted, func(ctx context.Context) {
 			for id := range rows {
-				_ = s.db.exec(ctx, "select count(*) from "+s.table)
+				_ = s.db.exec(ctx, "select count(*), 'into' from "+s.table+" -- for update")
 				_ = s.db.exec(ctx, s.insert(strconv.Itoa(id)))
 				_ = s.db.exec(ctx, s.insert(strconv.Itoa(id)))
 			}
@@ -274,13 +317,13 @@ func TestCrashTestPasses(t *testing.T) {
 				pool, err := pgxpool.New(t.Context(), s.DSN)
 				require.NoError(s, err)
 				s.Cleanup(pool.Close)
-				require.NoError(s, errorOf(pool.Exec(t.Context(), "create table if not exists label (name varchar(3))")))
+				require.NoError(s, dbtest.ErrorOf(pool.Exec(t.Context(), "create table if not exists label (name varchar(3))")))
 				store, err := postgres.Open(t.Context(), pool, postgres.WithStatementRollback())
 				require.NoError(s, err)
 
 				handle := func(msg *message.Message) error {
 					_, _ = store.DB().Exec(msg.Context(), "insert into label values ('too long')")
-					return errorOf(store.DB().Exec(msg.Context(), "insert into label values ($1)", msg.UUID))
+					return dbtest.ErrorOf(store.DB().Exec(msg.Context(), "insert into label values ($1)", msg.UUID))
 				}
 				if name == "Alone" {
 					return s.Handle(store, handle)

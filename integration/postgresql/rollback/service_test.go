@@ -5,6 +5,7 @@ import (
 	"context"
 	"database/sql"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -13,18 +14,23 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	_ "github.com/lib/pq"
 	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
 	gormpostgres "gorm.io/driver/postgres"
 	"gorm.io/gorm"
 	"gorm.io/gorm/logger"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-func TestMain(m *testing.M) { leaktest.Main(m) }
+func TestMain(m *testing.M) {
+	// GORM never stops the goroutine that expires its prepared statements.
+	leaktest.Main(m, goleak.IgnoreTopFunction("gorm.io/gorm/internal/lru.NewLRU[...].func1"))
+}
 
 // These are the subscriber IDs. All but the first have the option.
 const (
@@ -40,18 +46,24 @@ type client struct {
 
 	// inTx begins a transaction, and commits it unless work fails.
 	inTx func(ctx context.Context, work func(exec func(text string) error) error) error
+
+	// Only the handle that the functions above use is set.
+	pgx postgres.Pool
+	sql *sql.DB
+	orm *gorm.DB
 }
 
 func pgxClient(db postgres.Pool) client {
 	return client{
-		exec: func(ctx context.Context, text string) error { return errorOf(db.Exec(ctx, text)) },
+		pgx:  db,
+		exec: func(ctx context.Context, text string) error { return dbtest.ErrorOf(db.Exec(ctx, text)) },
 		query: func(ctx context.Context, text string) (n int, err error) {
 			err = db.QueryRow(ctx, text).Scan(&n)
 			return n, err
 		},
 		inTx: func(ctx context.Context, work func(func(string) error) error) error {
 			return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
-				return work(func(text string) error { return errorOf(tx.Exec(ctx, text)) })
+				return work(func(text string) error { return dbtest.ErrorOf(tx.Exec(ctx, text)) })
 			})
 		},
 	}
@@ -59,7 +71,8 @@ func pgxClient(db postgres.Pool) client {
 
 func sqlClient(db *sql.DB) client {
 	return client{
-		exec: func(ctx context.Context, text string) error { return errorOf(db.ExecContext(ctx, text)) },
+		sql:  db,
+		exec: func(ctx context.Context, text string) error { return dbtest.ErrorOf(db.ExecContext(ctx, text)) },
 		query: func(ctx context.Context, text string) (n int, err error) {
 			err = db.QueryRowContext(ctx, text).Scan(&n)
 			return n, err
@@ -71,7 +84,7 @@ func sqlClient(db *sql.DB) client {
 			}
 			defer func() { _ = tx.Rollback() }()
 
-			if err := work(func(text string) error { return errorOf(tx.ExecContext(ctx, text)) }); err != nil {
+			if err := work(func(text string) error { return dbtest.ErrorOf(tx.ExecContext(ctx, text)) }); err != nil {
 				return err
 			}
 			return tx.Commit()
@@ -85,6 +98,7 @@ func gormClient(tb testing.TB, db *sql.DB) client {
 	require.NoError(tb, err)
 
 	return client{
+		orm:  orm,
 		exec: func(ctx context.Context, text string) error { return orm.WithContext(ctx).Exec(text).Error },
 		query: func(ctx context.Context, text string) (n int, err error) {
 			err = orm.WithContext(ctx).Raw(text).Scan(&n).Error
@@ -97,8 +111,6 @@ func gormClient(tb testing.TB, db *sql.DB) client {
 		},
 	}
 }
-
-func errorOf[T any](_ T, err error) error { return err }
 
 // service is a store with one table of its own.
 type service struct {
@@ -180,22 +192,31 @@ func (s *service) openDB(tb testing.TB, clientName string) (db *sql.DB) {
 }
 
 // consumer returns a function that delivers a new event to a handler that always returns nil.
-func (s *service) consumer(tb testing.TB, subscriberID string, handler func(ctx context.Context)) func() error {
+func (s *service) consumer(tb testing.TB, subscriberID string, handler func(ctx context.Context), options ...idempotency.Option) func() error {
 	tb.Helper()
-	idem, err := idempotency.New(s.store,
-		idempotency.WithSubscriberID(subscriberID), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(s.store, append([]idempotency.Option{
+		idempotency.WithSubscriberID(subscriberID), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}),
+	}, options...)...)
 	require.NoError(tb, err)
 
 	handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
 		handler(msg.Context())
 		return nil, nil
 	})
-	return func() error { return errorOf(handle(message.NewMessage(watermill.NewUUID(), nil))) }
+	return func() error { return dbtest.ErrorOf(handle(message.NewMessage(watermill.NewUUID(), nil))) }
 }
 
 func (s *service) deliver(t *testing.T, subscriberID string, handler func(ctx context.Context)) error {
 	t.Helper()
 	return s.consumer(t, subscriberID, handler)()
+}
+
+// deliverUntilNack returns the last attempt's error, which the middleware doesn't return for a held event.
+func (s *service) deliverUntilNack(t *testing.T, handler func(ctx context.Context)) (err error) {
+	t.Helper()
+	observe := idempotency.WithObservers(func(_ context.Context, result idempotency.Result) { err = result.Err })
+	require.NoError(t, s.consumer(t, readCommitted, handler, idempotency.WithMaxHold(time.Millisecond), observe)())
+	return err
 }
 
 func (s *service) insert(values string) string {

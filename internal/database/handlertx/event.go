@@ -112,6 +112,18 @@ func (l *Levels) NewEventTx(key idempotency.Key, s *Session, conn Conn, logger w
 	return e
 }
 
+// Do is like [Session.Do], but also remembers a deadlock or timeout for WithStatementRollback. Those
+// can come from calls that bypass [EventTx.Run], such as preparing a statement or closing a COPY.
+func (e *EventTx) Do(ctx context.Context, call func() error) error {
+	return e.Session.Do(ctx, func() error {
+		err := call()
+		if err != nil {
+			e.notePassingFaultLocked(err)
+		}
+		return err
+	})
+}
+
 // guard acquires the session's mutex and runs one of the handler's calls, unless the transaction
 // can no longer commit.
 func (e *EventTx) guard(ctx context.Context, from Source, call func() error) error {
@@ -127,7 +139,6 @@ func (e *EventTx) guard(ctx context.Context, from Source, call func() error) err
 
 		if err := call(); err != nil {
 			e.noteLostWorkLocked(ctx, from, err)
-			e.notePassingFaultLocked(err)
 			return err
 		}
 		return nil

@@ -158,7 +158,7 @@ func (e *EventTx) openStatementSavepointLocked(ctx context.Context) (name string
 // keepStatementLocked turns the savepoint of a successful statement into the spare.
 func (e *EventTx) keepStatementLocked(ctx context.Context, stmt statement, name string) error {
 	// A plain query takes no subtransaction ID, and a statement that's undone gives its ID back.
-	if stmt.effects.MayWrite || stmt.effects.MayCall || stmt.effects.MayLock {
+	if stmt.effects.MayWrite || stmt.effects.MayCall || e.levels.Syntax.MayLock(stmt.text) {
 		e.undo.subtransactions++
 	}
 
@@ -189,12 +189,14 @@ func (e *EventTx) notePassingFaultLocked(err error) {
 
 // checkPassingFaultLocked keeps an event from committing without work that a retry could do.
 // PostgreSQL alone wouldn't stop it if the statement ran in one of the handler's own transactions,
-// as all of GORM's writes do, or timed out before it was sent.
+// as all of GORM's writes do, or timed out before it was sent. We can't tell whether the handler
+// went on to redo the work, so the error doesn't blame it.
 func (e *EventTx) checkPassingFaultLocked() error {
 	if e.undo.passingFault == nil {
 		return nil
 	}
 
 	e.escalateFaultLocked(idempotency.FaultUnclear)
-	return fmt.Errorf("%s; %s: %w", ignoredErrorText, adviceNotData, e.undo.passingFault)
+	return fmt.Errorf("with WithStatementRollback, an error that may be temporary fails the attempt "+
+		"even if the handler recovers (see docs/reference/stores.md#statement-rollback): %w", e.undo.passingFault)
 }

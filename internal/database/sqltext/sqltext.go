@@ -50,9 +50,6 @@ type Effects struct {
 	// snapshot.
 	MayRead bool
 
-	// MayLock is true if a statement may have a locking clause, such as FOR UPDATE.
-	MayLock bool
-
 	// SetsAutocommit is true if later statements on the connection may no longer commit
 	// automatically.
 	SetsAutocommit bool
@@ -89,6 +86,19 @@ func (s Syntax) Effects(text string) Effects {
 		effects.MayEnd = analyze(lex, text).MayEnd
 	}
 	return effects
+}
+
+// MayLock reports whether a query in text may lock rows, as FOR UPDATE does, or a table that it
+// creates with INTO. It's separate from [Syntax.Effects] so that only WithStatementRollback pays
+// for it.
+func (s Syntax) MayLock(text string) bool {
+	lex := lexer{syntax: s, backslashEscapes: s == MySQL}
+	for token := range lex.tokens(text) {
+		if token == "for" || token == "into" {
+			return true
+		}
+	}
+	return false
 }
 
 // analyze splits text into statements and adds up their effects.
@@ -139,7 +149,6 @@ func (e *Effects) add(stmt statement, syntax Syntax) {
 	e.MayEnd = e.MayEnd || isOpaque || stmt.endsTransaction()
 	e.MayRead = e.MayRead || isOpaque || stmt.readsWithoutLock()
 	e.MayWrite = e.MayWrite || stmt.mayWrite()
-	e.MayLock = e.MayLock || slices.Contains(stmt, "for")
 	e.Writes = e.Writes || stmt.changesRows()
 
 	if stmt.hasVerb("set") && stmt.containsAny("autocommit") {

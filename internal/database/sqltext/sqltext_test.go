@@ -103,6 +103,14 @@ func TestWrites(t *testing.T) {
 	}
 }
 
+// Every statement pays for Effects, but only WithStatementRollback needs to know about these clauses.
+func TestEffectsLeavesOutLocks(t *testing.T) {
+	t.Parallel()
+	for _, text := range []string{"select 1 for update", "select 1 into t"} {
+		require.Equal(t, sqltext.Effects{Verb: "select"}, sqltext.PostgreSQL.Effects(text), text)
+	}
+}
+
 func FuzzEffects(f *testing.F) {
 	f.Add("'; commit -- \\\n/*! $a$ [ `")
 	f.Fuzz(func(t *testing.T, text string) {
