@@ -14,23 +14,20 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	_ "github.com/lib/pq"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 	gormpostgres "gorm.io/driver/postgres"
 	"gorm.io/gorm"
 	"gorm.io/gorm/logger"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/ormtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-func TestMain(m *testing.M) {
-	// GORM never stops the goroutine that expires its prepared statements.
-	leaktest.Main(m, goleak.IgnoreTopFunction("gorm.io/gorm/internal/lru.NewLRU[...].func1"))
-}
+func TestMain(m *testing.M) { leaktest.Main(m, ormtest.IgnoreGORM) }
 
 // These are the subscriber IDs. All but the first have the option.
 const (
