@@ -124,7 +124,7 @@ func TestRules(t *testing.T) {
 
 func playAimed(t *testing.T, seeds uint64, aim string) {
 	t.Helper()
-	// Pauses and delays make a seed longer, and a discard takes events away from the rule. Statement rollback changes the round
-	// trips that some seeds aim at.
-	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= delays= discard-key= statement-rollback= "+aim, new(pairs))
+	// Pauses and delays make a seed longer, and a discard or a final failure takes events away from the rule. Statement rollback
+	// changes the round trips that some seeds aim at.
+	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= delays= discard-key= statement-rollback= final-failure= "+aim, new(pairs))
 }

@@ -83,10 +83,10 @@ func (r *run) look() *snapshot {
 			c.parked = append(c.parked, e)
 		}
 	}
-	for _, row := range r.person.query("select subject, run, payload, receipt, line, earlier from effect order by n") {
+	for _, row := range r.person.query("select subject, run, payload, receipt, line, earlier, failed_run from effect order by n") {
 		c := s.courses[row[0]]
 		s.committed = append(s.committed, c.subject)
-		c.effects = append(c.effects, effect{row[0], row[1], row[2], row[3], row[4], must(strconv.Atoi(row[5]))})
+		c.effects = append(c.effects, effect{row[0], row[1], row[2], row[3], row[4], must(strconv.Atoi(row[5])), row[6]})
 	}
 	for _, row := range r.person.query("select subject from notice") {
 		s.courses[row[0]].notices++

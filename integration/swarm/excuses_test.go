@@ -170,6 +170,16 @@ func (c *course) lostAttempts() (lost int) {
 	return lost
 }
 
+// hasFailedDuringCut reports whether the library has logged that it withheld the event's callback, in a delivery that lost its
+// connection. The doc comment of OnFinalFailure says that an outage isn't a final failure.
+func (c *course) hasFailedDuringCut() bool {
+	struck := c.deliveriesDuring(c.subject, c.find(cut, c.subject)...)
+	return slices.ContainsFunc(c.find(logged, c.subject), func(line entry) bool {
+		blamesOutage := line.err != nil && strings.Contains(line.err.Error(), "an outage may have caused the failure")
+		return blamesOutage && slices.ContainsFunc(struck, line.overlaps)
+	})
+}
+
 // wasHalfDoneAndNotParked reports whether parking has refused an event whose handler had committed part of its work. A redelivery would
 // hide that event as a duplicate, so docs/troubleshooting.md leaves it to the dead-letter queue.
 func (c *course) wasHalfDoneAndNotParked() bool {

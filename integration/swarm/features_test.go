@@ -57,6 +57,8 @@ var (
 	goChannel = choice("gochannel", off, off, "on").onlyIf(having(returns))
 	// WithHandlers leaves out a further handler, which shares the store's DB, the publisher and parking.Wrap.
 	leftOut = choice("left-out", off, off, "on")
+	// The handler registers an OnFinalFailure callback for most events.
+	finalFailure = choice("final-failure", off, off, "on")
 )
 
 // These features make the service as careless as real code.

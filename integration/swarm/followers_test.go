@@ -73,7 +73,7 @@ func (c *course) lacksWork() bool {
 	lacksMessage := func(follower string) bool {
 		return c.has(usesOutbox) && !slices.ContainsFunc(c.find(notified, c.subject), func(e entry) bool { return e.detail == follower })
 	}
-	return c.has(hidesEnd) && c.isNewlyDone() && (c.notices != len(followers) || slices.ContainsFunc(followers, lacksMessage))
+	return c.has(hidesEnd) && c.isNewlyDone() && !c.isClosed() && (c.notices != len(followers) || slices.ContainsFunc(followers, lacksMessage))
 }
 
 // wasTooSlow reports whether the committed run has outlasted its grace, its Timeout or the longest hold, as in docs/troubleshooting.md.

@@ -23,11 +23,13 @@ type effect struct {
 	// line is the handler and the ordering key. earlier counts the effects of that line which the handler has seen.
 	line    string
 	earlier int
+	// failedRun is empty unless an OnFinalFailure callback wrote the row. It's then the run that registered the callback.
+	failedRun string
 }
 
 func insertEffect(e effect) string {
-	return fmt.Sprintf("insert into effect (subject, run, payload, receipt, line, earlier) values ('%s', '%s', '%s', '%s', '%s', %d)",
-		e.subject, e.run, e.payload, e.receipt, e.line, e.earlier)
+	return fmt.Sprintf("insert into effect (subject, run, payload, receipt, line, earlier, failed_run) values ('%s', '%s', '%s', '%s', '%s', %d, '%s')",
+		e.subject, e.run, e.payload, e.receipt, e.line, e.earlier, e.failedRun)
 }
 
 // handleAll is the handler, for one message or a batch.
@@ -50,6 +52,9 @@ func (in *instance) handleAll(handler string, msgs ...*message.Message) (produce
 		e := in.eventOf(subject)
 		row := effect{subject: subject, run: strconv.FormatInt(in.handlerRuns.Add(1), 10), payload: string(msg.Payload), line: handler + "/" + e.key}
 		in.note(in.name, started, subject, row.run)
+		if err := in.registerCallback(ctx, e, row); err != nil {
+			return nil, err
+		}
 		// This flaw shows first, because no rollback could undo the work before its COMMIT.
 		if e.flaw == earlyCommits && in.showsFlaw(e, row) {
 			return nil, errors.Join(errFlaw, in.exec(ctx, "commit"))
@@ -134,8 +139,7 @@ func (in *instance) swallowRejection(ctx context.Context, e *event) error {
 		return nil
 	}
 
-	const divisionByZero = "22012"
-	if err := in.exec(ctx, "insert into total values (3, 1 / 0)"); sqlstate.Of(err) != divisionByZero {
+	if err := in.exec(ctx, "insert into total values (3, 1 / 0)"); sqlstate.Of(err) != sqlstate.DivisionByZero {
 		return err
 	}
 	in.use(statementRollback)
@@ -213,7 +217,8 @@ func (in *instance) fail(ctx context.Context, e *event, row effect) error {
 		defer in.addSpan(entry{actor: in.name, kind: hung, subject: row.subject}, time.Now(), 0)
 		return errors.Join(errFlaw, sleep(ctx, 2*timeLimit))
 	case permanentErrors:
-		return idempotency.Permanent(errFlaw)
+		// Each run gets its own error, so the observer can tell which one a callback has handled.
+		return idempotency.Permanent(fmt.Errorf("run %s: %w", row.run, errFlaw))
 	case plainErrors:
 		if in.has(canceledQueries) {
 			return in.failInErrgroup(ctx)

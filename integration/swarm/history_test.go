@@ -53,6 +53,9 @@ const (
 	// disconnected has the name of an instance as its subject.
 	disconnected kind = "lost its broker"
 
+	// calledBack has the callback's own run as its detail, and the cause that the callback received as its error.
+	calledBack kind = "OnFinalFailure callback started"
+
 	// These faults can excuse the events that they strike. A cut has the event or the payment that its connection served as its subject.
 	cut     kind = "lost its connection"
 	crashed kind = "crashes"
@@ -85,6 +88,9 @@ const anyLease = "lease"
 
 // andParked is the detail of an outcome after which the event is in the table.
 const andParked = "and parked"
+
+// byCallback is the detail of a commit that the observer got as Failed, because it was an OnFinalFailure callback's.
+const byCallback = "by its callback"
 
 // entry is something that has happened outside the database.
 type entry struct {

@@ -27,7 +27,7 @@ func (r *run) newPerson() *person {
 		serial = "integer"
 	}
 	for _, statement := range []string{
-		"create table effect (n " + serial + " primary key, subject text, run text, payload text, receipt text, line varchar(20), earlier int)",
+		"create table effect (n " + serial + " primary key, subject text, run text, payload text, receipt text, line varchar(20), earlier int, failed_run text)",
 		"create index effect_line on effect (line)",
 		"create table unnamed (subject text)",
 		"create table stock (subject text, role text)",

@@ -41,6 +41,9 @@ var eventRules = map[string]func(c *course) bool{
 
 	"No payment is made twice": func(c *course) bool { return len(c.find(charged, c.payment)) <= 1 },
 	"An effect has the receipt of its payment": func(c *course) bool {
+		if c.isClosed() {
+			return c.knewItsPayment()
+		}
 		return !c.isDone() || c.effects[0].receipt == c.payment && (c.payment == "" || c.saw(charged, c.payment))
 	},
 	"A deployment leaves no uncertain call": func(c *course) bool {
@@ -55,11 +58,11 @@ var eventRules = map[string]func(c *course) bool{
 		return !slices.ContainsFunc(outputs, func(e entry) bool { return !c.isOfCommittedRun(e) })
 	},
 	"No returned message is lost": func(c *course) bool {
-		return !c.isNewlyDone() || c.hasPublished(returned) || c.mayLackReturnedMessages()
+		return !c.isNewlyDone() || c.isClosed() || c.hasPublished(returned) || c.mayLackReturnedMessages()
 	},
 	"A delayed message is never early": func(c *course) bool { return !c.saw(early, c.subject) },
 	"A delayed message is never lost": func(c *course) bool {
-		hasReturned := c.hasPublishedDelayed(returned) || c.mayLackReturnedMessages()
+		hasReturned := c.isClosed() || c.hasPublishedDelayed(returned) || c.mayLackReturnedMessages()
 		return !c.isNewlyDone() || hasReturned && c.hasPublishedDelayed(forwarded)
 	},
 	"No message of the outbox is lost": func(c *course) bool { return !c.isNewlyDone() || c.hasPublished(forwarded) },
@@ -85,7 +88,8 @@ var eventRules = map[string]func(c *course) bool{
 			n := len(c.find(k, c.subject))
 			return n == 1 && c.isNewlyDone() || n == 0 && (!c.isNewlyDone() || c.mayHaveMissedItsCommit())
 		}
-		return isOnce(processed) && (!c.has(afterCommit) || isOnce(ranAfterCommit))
+		hasWrongOutcome := slices.ContainsFunc(c.find(processed, c.subject), func(e entry) bool { return (e.detail == byCallback) != c.isClosed() })
+		return isOnce(processed) && !hasWrongOutcome && (!c.has(afterCommit) || isOnce(ranAfterCommit))
 	},
 
 	// docs/limits.md says that the errors of other middleware are not parked.
@@ -93,6 +97,10 @@ var eventRules = map[string]func(c *course) bool{
 		return !c.has(parks) || !c.saw(deadLetter, c.subject) || c.saw(notUploaded, c.subject) || c.wasHalfDoneAndNotParked()
 	},
 	"A healthy event needs no person": func(c *course) bool {
+		// Someone has to undo a callback that committed by mistake, or do the work of one that never ran.
+		if c.isClosed() && !c.hasFailedForGood() || c.hasMissedItsCallback() {
+			return false
+		}
 		return !c.saw(deadLetter, c.subject) && !c.saw(stuck, c.subject) || c.mayFail()
 	},
 	// If one of the two messages has left in another way, the other one meets no conflict.

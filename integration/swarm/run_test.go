@@ -83,6 +83,11 @@ func play(t *testing.T, seed uint64, s setup) {
 	r.send(r.events[len(r.events)-1].message(original))
 	r.judge(r.person.repair)
 
+	if r.has(finalFailure) {
+		r.resendClosedEvents()
+		r.judge(r.person.repair)
+	}
+
 	if r.has(longRun) {
 		// A handler that parks purges only after the broker has worked for 10 minutes, and looks every 10 minutes.
 		<-time.After(21 * time.Minute)

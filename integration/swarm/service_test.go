@@ -254,6 +254,9 @@ func (in *instance) observe(_ context.Context, result idempotency.Result) {
 		in.use(duplicates)
 	case idempotency.Failed, idempotency.Refused, idempotency.Conflict:
 		e.kind = failed
+		if in.reportsCallback(e.subject, result) {
+			e.kind, e.detail = processed, byCallback
+		}
 		in.use(retries)
 	case idempotency.Returned:
 		if time.Since(result.ReceivedAt) >= 2*in.unit {

@@ -29,6 +29,10 @@ type consumer struct {
 
 	// SwallowsRejections turns on WithStatementRollback, and makes the batch handler rely on it.
 	SwallowsRejections bool
+
+	// HasCallback selects the handler that uses OnFinalFailure. If Trap is set, the instance waits there to be killed.
+	HasCallback bool
+	Trap        trap
 }
 
 func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
@@ -36,6 +40,9 @@ func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
 	store, exec, err := c.open(ctx, random)
 	if err := errors.Join(err, mysql.SetLogger(&mysql.NopLogger{})); err != nil {
 		return err
+	}
+	if c.HasCallback {
+		return c.serveWithCallback(ctx, store, exec)
 	}
 	subscriber := parking.Subscriber("shop.note", c.subscriber(), parking.WithBackoff(200*time.Millisecond, time.Second))
 	if c.IsOrdered {
