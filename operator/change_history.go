@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -45,22 +44,6 @@ func auditSentence(record audit.Change) string {
 		text += " (" + display.Line(record.Position) + ")"
 	}
 	return text + "."
-}
-
-func isFinalFailure(record audit.Change) bool {
-	return record.Action == audit.FinalFailure
-}
-
-// finalFailureOf returns the record of the failure that left a claim, or nil if the claim came about
-// in another way. An older record belongs to a claim that has since been deleted.
-func finalFailureOf(claim *idempotency.Record, records []audit.Change) *audit.Change {
-	for _, record := range records {
-		isSameEvent := record.SubscriberID == claim.SubscriberID && record.EventID == claim.EventID
-		if isSameEvent && isFinalFailure(record) && !record.ChangedAt.Before(claim.ClaimedAt) {
-			return &record
-		}
-	}
-	return nil
 }
 
 func authorName(record audit.Change) string {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
-	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -65,11 +64,6 @@ func claimReason(record *idempotency.Record, subject string) string {
 		return "somebody " + claimOutcome(record.Topic) + " the event " + display.Ago(record.ClaimedAt)
 	}
 	return subject + " processed the event " + display.Ago(record.ClaimedAt)
-}
-
-// finalFailureReason replaces [claimReason] for a claim that [finalFailureOf] has a record for.
-func finalFailureReason(record *audit.Change) string {
-	return "the event failed " + display.Ago(record.ChangedAt) + " and its OnFinalFailure callback ran"
 }
 
 // claimCount formats a number of claims. It marks numbers that the store may have estimated, so

@@ -32,7 +32,7 @@ const helpText = helpLegend + `  Inspect:
   parked ID                       show a parked event (by ID or number) and the events waiting behind it
   group SUBSCRIBER GROUP          show a group listed by status; --json prints all its events and their messages
   export SUBSCRIBER               print all of a handler's parked events and their messages as JSON
-  changes SUBSCRIBER              list a handler's manual changes, with event IDs and broker positions
+  changes SUBSCRIBER              list a handler's manual changes and final failures, with their event IDs
   outbox OUTBOX [NUMBER]          show the first message in an outbox, or the message with this number
   version                         print this program's version
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
@@ -29,8 +30,12 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 		unpublishedTable(l.ShownUnpublished()),
 		outboxesTable(l.Outboxes),
 		delayedTable(l.Outboxes),
+		finalFailuresTable(l.FinalFailures),
 	)
 
+	if len(l.FinalFailures) == perPage {
+		fmt.Fprintln(p.out, "These are the latest final failures. To see them all, run: changes SUBSCRIBER")
+	}
 	if len(l.StuckOutboxes()) > 0 {
 		fmt.Fprintln(p.out, stuckOutboxText, "The command for that is discard-outbox.")
 	}
@@ -109,6 +114,19 @@ func failuresTable(groups []failureGroup) *textTable {
 			display.Ago(oldest.FailedAt),
 			group.State(),
 			display.Summary(oldest.Error),
+		)
+	}
+	return table
+}
+
+func finalFailuresTable(records []audit.Change) *textTable {
+	table := newTextTable("FINAL FAILURE", "SUBSCRIBER", "FAILED", "ERROR")
+	for _, record := range records {
+		table.addRow(
+			display.Line(record.EventID),
+			display.Line(record.SubscriberID),
+			display.Ago(record.ChangedAt),
+			display.Summary(record.Position),
 		)
 	}
 	return table

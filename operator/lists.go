@@ -29,6 +29,9 @@ type lists struct {
 	Outboxes     []outbox
 	parkingStats []parking.Stats
 
+	// FinalFailures has the latest events that an OnFinalFailure callback has finished.
+	FinalFailures []audit.Change
+
 	// Dropped has an entry for each handler whose failure log overflowed. See [failure.IsOverflow].
 	Dropped []failure
 

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 )
 
 // relatedFilter selects the problems that mention a search text. It leaves out those whose ID is
@@ -20,6 +21,10 @@ func (r relatedFilter) matchesCall(c call) bool {
 // matchesFailure also accepts the full ID of the failure's group.
 func (r relatedFilter) matchesFailure(f failure) bool {
 	return f.Group == r.text || r.matches(f.EventID, f.SubscriberID, f.Error)
+}
+
+func (r relatedFilter) matchesFinalFailure(record audit.Change) bool {
+	return r.matches(record.EventID, record.SubscriberID, record.Position)
 }
 
 func (r relatedFilter) matchesUnpublished(e idempotency.UnpublishedEvent) bool {

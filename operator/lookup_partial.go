@@ -9,6 +9,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -149,5 +150,17 @@ func (m *partialMatches) exclude(records []*idempotency.Record, calls []call) {
 
 	m.Calls.Found = slices.DeleteFunc(m.Calls.Found, func(found search.Call) bool {
 		return slices.ContainsFunc(calls, func(c call) bool { return c.CallID == found.CallID })
+	})
+}
+
+// excludeFinalFailures removes the claims that would wrongly be listed as processed. m may be nil.
+func (m *partialMatches) excludeFinalFailures(records []audit.Change) {
+	if m == nil {
+		return
+	}
+
+	m.Claims.Found = slices.DeleteFunc(m.Claims.Found, func(found search.Claim) bool {
+		claim := &idempotency.Record{Claim: idempotency.Claim{Key: found.Key}, ClaimedAt: found.ClaimedAt}
+		return finalFailureOf(claim, records) != nil
 	})
 }

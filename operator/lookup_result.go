@@ -48,7 +48,7 @@ type lookupResult struct {
 func (r *lookupResult) NotFound() string {
 	// A group needs no check of its own, since its members are in Lists and count as related.
 	hasSubject := r.exists() || r.OutboxMessage != nil
-	hasRelated := !r.Matches.isEmpty() || r.Lists.maxLength() > 0
+	hasRelated := !r.Matches.isEmpty() || r.Lists.maxLength() > 0 || len(r.Lists.FinalFailures) > 0
 
 	if hasSubject || hasRelated || len(r.Lists.Missing) > 0 {
 		return ""

@@ -26,7 +26,7 @@ const (
 // search is the lookup behind the search box and the event command. It finds three things:
 //
 //   - the event or call whose ID is exactly the input;
-//   - current problems that mention the input in their ID, subscriber ID or error;
+//   - current problems and final failures that mention the input in their ID, subscriber ID or error;
 //   - other claims and calls whose IDs contain the input, as far back as time allows.
 func (f finder) search(ctx context.Context, input string) *lookupResult {
 	startedAt := time.Now()
@@ -65,6 +65,10 @@ func (f finder) search(ctx context.Context, input string) *lookupResult {
 		},
 	}
 
+	if !exact.exists() || !matches.isEmpty() {
+		result.Lists.FinalFailures = f.searchFinalFailures(ctx, related)
+		matches.excludeFinalFailures(result.Lists.FinalFailures)
+	}
 	if !exact.exists() && len(problems.dropped) > 0 {
 		result.Lists.Dropped = problems.dropped
 		result.notFoundText += maybeDroppedText

@@ -204,6 +204,17 @@ func TestPageShowsAFinalFailure(t *testing.T) {
 	require.Regexp(t, `(?s)its OnFinalFailure callback ran.*<dt>Error</dt>.*no rate for &lt;O-1&gt;.*Audit log`, page)
 	require.NotContains(t, page, "processed the event")
 	require.Regexp(t, `The event failed for good in ship at .*: no rate for O-2`, s.get(t, "?changes=ship"))
+
+	for _, query := range []string{"", "?event=laced/2", "?event=rate+for+O-2"} {
+		page := s.get(t, query)
+		require.Regexp(t, `(?s)Latest final failures.*placed/2.*no rate for O-2`, page, query)
+		require.NotRegexp(t, `Nothing matches|<small>processed`, page, query)
+	}
+
+	s.Exec(t, "delete from idempotency_call; delete from idempotency_produced_message")
+	require.Contains(t, s.get(t, ""), "<h1>An event failed for good")
+	s.Exec(t, "update idempotency_change set changed_at = changed_at - interval '25 hours'")
+	require.NotContains(t, s.get(t, ""), "final failures")
 }
 
 func TestPageShowsHowARetryEnded(t *testing.T) {

@@ -49,6 +49,7 @@ func readStatus(ctx context.Context, store Store, page int) *status {
 			Pauses:         handlers.pauses,
 			Outboxes:       problems.outboxes,
 			parkingStats:   summary.stats,
+			FinalFailures:  r.readRecentFinalFailures(ctx, handlers.subscribers),
 			Dropped:        problems.dropped,
 			Missing:        r.missing,
 			page:           page,

@@ -32,6 +32,8 @@ func (s *status) PageHeadline() string {
 		return incompleteHeadline
 	case len(s.Pauses) > 0:
 		return "Somebody has paused " + display.Plural(len(s.Pauses), "handler")
+	case len(s.FinalFailures) > 0:
+		return "An event failed for good " + display.Ago(s.FinalFailures[0].ChangedAt)
 	case !s.hasFailureLog || s.isParkingDenied:
 		return "This page has no problem to list"
 	default:

@@ -64,6 +64,7 @@ func testCommitsWithTheClaim(t *testing.T, d dbtest.Driver) {
 	s.awaitRows(t, 1, "idempotency_change")
 	require.Regexp(t, `its OnFinalFailure callback ran .*\n +error +no such address`, s.run(t, "event", "1"))
 	require.Regexp(t, `final-failure +1 +no such address`, s.run(t, "changes", "ship"))
+	require.Regexp(t, `(?s)^Nothing here needs you.*FINAL FAILURE.*no such address`, s.run(t, "status"))
 
 	s.run(t, "forget", "ship", "1")
 	s.send(t, "1")

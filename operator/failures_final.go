@@ -1,0 +1,91 @@
+package operator
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+// An event whose OnFinalFailure callback has committed has an ordinary claim. Only its record in the
+// audit log shows that it failed.
+
+const (
+	// finalFailureWindow is how long a final failure stays in the overview.
+	finalFailureWindow = 24 * time.Hour
+
+	// These say how many of each handler's latest audit records are read to find them.
+	overviewAuditDepth = 100
+	searchAuditDepth   = 1000
+
+	// finalFailuresTimeout bounds the queries for all handlers together.
+	finalFailuresTimeout = time.Second
+)
+
+// readRecentFinalFailures returns the final failures for the overview. They aren't worth waiting
+// for if the database has already failed to deliver another section.
+func (r *sectionReader) readRecentFinalFailures(ctx context.Context, subscribers []subscriber) []audit.Change {
+	if len(r.missing) > 0 {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, finalFailuresTimeout)
+	defer cancel()
+
+	failures := listFinalFailures(ctx, r.store, subscribers, overviewAuditDepth)
+	isRecent := func(record audit.Change) bool { return time.Since(record.ChangedAt) < finalFailureWindow }
+	return firstPage(filter(failures, isRecent))
+}
+
+// searchFinalFailures returns the latest final failures that mention a search text. It too gives
+// way to a database in trouble.
+func (r *sectionReader) searchFinalFailures(ctx context.Context, related relatedFilter) []audit.Change {
+	if len(r.missing) > 0 {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, finalFailuresTimeout)
+	defer cancel()
+
+	// The search's other sections report it if the claims can't be read.
+	stats, _ := r.store.Stats(ctx)
+	failures := listFinalFailures(ctx, r.store, subscribersIn(stats), searchAuditDepth)
+	return firstPage(filter(failures, related.matchesFinalFailure))
+}
+
+// listFinalFailures returns the final failures that it can read, newest first. They need no action,
+// so a slow or locked audit log mustn't change the exit code of the status command.
+func listFinalFailures(ctx context.Context, store Store, subscribers []subscriber, depth int) []audit.Change {
+	var failures []audit.Change
+	for _, sub := range subscribers {
+		records, _ := listChanges(ctx, store, sub.SubscriberID, depth)
+		failures = append(failures, filter(records, isFinalFailure)...)
+	}
+
+	slices.SortStableFunc(failures, func(a, b audit.Change) int { return b.ChangedAt.Compare(a.ChangedAt) })
+	return failures
+}
+
+func isFinalFailure(record audit.Change) bool {
+	return record.Action == audit.FinalFailure
+}
+
+// finalFailureOf returns the record of the failure that left a claim, or nil if the claim came about
+// in another way. An older record belongs to a claim that has since been deleted.
+func finalFailureOf(claim *idempotency.Record, records []audit.Change) *audit.Change {
+	for _, record := range records {
+		isSameEvent := record.SubscriberID == claim.SubscriberID && record.EventID == claim.EventID
+		if isSameEvent && isFinalFailure(record) && !record.ChangedAt.Before(claim.ClaimedAt) {
+			return &record
+		}
+	}
+	return nil
+}
+
+// finalFailureReason replaces [claimReason] for a claim that [finalFailureOf] has a record for.
+func finalFailureReason(record *audit.Change) string {
+	return "the event failed " + display.Ago(record.ChangedAt) + " and its OnFinalFailure callback ran"
+}
