@@ -165,7 +165,9 @@ func (f *Failures) save(ctx context.Context, result event.Result) {
 		return
 	}
 
-	f.rememberKey(key)
+	if !result.IsFailureHandled {
+		f.rememberKey(key)
+	}
 
 	done := make(chan struct{})
 	go func() {
