@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 const callbackSkipped = "not running the event's OnFinalFailure callback"
@@ -47,6 +48,25 @@ func (b *bundle) deliverTo(handler message.HandlerFunc) error {
 	msg.Payload = []byte(theCall.Key)
 	_, err := b.Middleware.Middleware(handler)(msg)
 	return err
+}
+
+// lastRetryHooks marks a parked event's last retry, whose row can't be read at first.
+type lastRetryHooks struct {
+	retryHooks
+	reads int
+}
+
+func (*lastRetryHooks) WouldBeStuck(parked.Verdict) bool { return true }
+
+func (*lastRetryHooks) Park(context.Context, parked.Verdict) (parked.State, error) {
+	return parked.Stuck, nil
+}
+
+func (h *lastRetryHooks) StoredError(context.Context) (string, error) {
+	if h.reads++; h.reads == 1 {
+		return "", errDown
+	}
+	return errPaper.Error(), nil
 }
 
 func TestFinalFailure(t *testing.T) {
@@ -108,6 +128,16 @@ func TestFinalFailure(t *testing.T) {
 		require.Equal(t, []string{"failed"}, b.store.Effects())
 		require.Equal(t, 1, notices)
 		require.Equal(t, []idempotency.Outcome{idempotency.Retried, idempotency.Retried, idempotency.Failed}, b.outcomes())
+	})
+
+	inBubble(t, "SurvivesAnOutageWhileDeciding", func(t *testing.T) {
+		b, msg := setup(t, subscriber), order("1")
+		msg.SetContext(context.WithValue(t.Context(), parked.HooksKey{}, &lastRetryHooks{}))
+
+		_, err := b.Middleware.Middleware(withCallback(markFailed, failsWith(errPaper, errPaper)))(msg)
+
+		require.NoError(t, err)
+		require.Equal(t, []string{"failed"}, b.store.Effects())
 	})
 
 	inBubble(t, "ConcernsOnlyTheBadEventInABatch", func(t *testing.T) {

@@ -128,9 +128,7 @@ func (c *course) hasFailedForGood() bool {
 		return false
 	}
 
-	// The library treats a swallowed constraint violation as permanent.
-	isPermanent := c.flaw == permanentErrors || c.flaw == hiddenErrors
-	return (isPermanent || c.has(parks)) && c.hasUsedItsRetries()
+	return (c.flaw == permanentErrors || c.has(parks)) && c.hasUsedItsRetries()
 }
 
 // knewItsPayment reports whether the run that failed for good had the response to its call, if it made one.

@@ -115,7 +115,7 @@ func testHandlersVariablesAreCaught(t *testing.T, d dbtest.Driver) {
 	s := open(t, d)
 	s.start(t, s.broker, func(msg *message.Message) error {
 		oldCtx, writeInOldTx := msg.Context(), keepTx(msg.Context())
-		callback := func(ctx context.Context, _ error) error { //nolint:contextcheck // It makes this mistake on purpose.
+		callback := func(ctx context.Context, _ error) error {
 			switch msg.UUID {
 			case "old-tx":
 				return writeInOldTx(ctx)

@@ -99,7 +99,7 @@ func (s *service) copyIn(ctx context.Context, db *sql.DB, items []item, shouldFl
 		err = cmp.Or(err, dbtest.ErrorOf(stmt.ExecContext(ctx)))
 	}
 
-	if err := cmp.Or(err, stmt.Close()); err != nil {
+	if err := cmp.Or(err, stmt.Close()); err != nil { //nolint:sqlclosecheck // Closing finishes the COPY.
 		return err
 	}
 	return tx.Commit()

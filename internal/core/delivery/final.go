@@ -27,6 +27,8 @@ var (
 	errCallNotReached = errors.New("the previous retry failed in this call, and this retry didn't reach it; " +
 		"check whether the call was executed, and then retry the event")
 
+	errRowUnreadable = errors.New("can't read the parked event to check whether its failure is final")
+
 	errNoTimeLeft = errors.New("the message's context has expired; use Install, which gives each attempt its own timeout")
 )
 
@@ -61,25 +63,28 @@ func (f *finalFailure) addCause(kind fault.Kind, err error) error {
 
 // isFinalFailure reports whether the handler's OnFinalFailure callbacks should run instead of step.
 // If the library gives up on the event without them, it logs why. kind is the attempt's own
-// finding, before the retry policy's.
-func (d *delivery) isFinalFailure(step retry.Step, kind fault.Kind, cause error) bool {
+// finding, before the retry policy's. An error means that the database has kept it from deciding.
+func (d *delivery) isFinalFailure(step retry.Step, kind fault.Kind, cause error) (bool, error) {
 	if d.final.hasBegun() || !d.final.lastRun.HasFailureCallbacks() {
-		return false
+		return false, nil
 	}
 
 	wouldBeStuck := step.Action == retry.Park && d.parker.WouldBeStuck(d.claim, step.Fault, cause)
 	if step.Action != retry.Fail && !wouldBeStuck {
-		return false
+		return false, nil
 	}
 
 	err := d.checkFinal(step, kind, cause)
+	if errors.Is(err, errRowUnreadable) {
+		return false, err
+	}
 
 	// An outer middleware.Retry would otherwise repeat the line for each of its attempts.
 	isRepeat := errors.Is(err, errMayBeRetried) && d.arrival.HasFailed.Load()
 	if err != nil && !isRepeat {
 		d.runner.Logger.Error("idempotency: not running the event's OnFinalFailure callback", err, d.Info().Fields())
 	}
-	return err == nil
+	return err == nil, nil
 }
 
 // checkFinal returns an error unless it's safe to close an event that the library won't retry.
@@ -120,7 +125,7 @@ func (d *delivery) checkCalls() error {
 
 	storedError, err := d.parker.StoredError(ctx)
 	if err != nil {
-		return err
+		return fmt.Errorf("%w: %w", errRowUnreadable, err)
 	}
 	if id := fault.ParseCallID(storedError); id != "" && !d.calls.HasTried(id) {
 		return fmt.Errorf("call %q: %w", id, errCallNotReached)

@@ -151,7 +151,11 @@ func (d *delivery) routeFailure(step retry.Step, kind fault.Kind, cause error) (
 		d.calls.EndFailed()
 	}
 
-	if d.isFinalFailure(step, kind, cause) {
+	isFinal, err := d.isFinalFailure(step, kind, cause)
+	if err != nil {
+		return d.handleFailure(fault.Database, err)
+	}
+	if isFinal {
 		return d.beginFinalFailure(cause), nil
 	}
 	cause = d.final.addCause(step.Fault, cause)
