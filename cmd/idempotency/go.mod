@@ -6,7 +6,7 @@ require (
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/jackc/pgx/v5 v5.14.1
 	github.com/stretchr/testify v1.12.1
-	github.com/watermill-idempotency/idempotency v0.0.0-20270102231710-f15102287c8d
+	github.com/watermill-idempotency/idempotency v0.0.0-20270103013835-e8a7afeb5f01
 	modernc.org/sqlite v1.38.2
 )
 
