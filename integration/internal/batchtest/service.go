@@ -71,9 +71,7 @@ func onSQL(s dbtest.Subject) backend {
 // onPgxpool opens the store of package postgres on the tables of s.
 func onPgxpool(t *testing.T, s dbtest.Subject, config *pgxpool.Config, opts ...postgres.Option) backend {
 	t.Helper()
-	config.ConnConfig.RuntimeParams["search_path"] = s.Schema
-	store, err := postgres.New(t.Context(), pgtest.Open(t, config), opts...)
-	require.NoError(t, err)
+	store := s.OpenPgxStore(t, config, opts...)
 	return backend{
 		Subject: s, store: store,
 		exec: func(ctx context.Context, statement string) error {

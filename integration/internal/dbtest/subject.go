@@ -9,11 +9,14 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
+	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 // WriteLabel inserts the effect "label".
@@ -31,6 +34,15 @@ type Subject struct {
 
 // Is reports whether the name contains one of the words.
 func (s Subject) Is(words string) bool { return containsAny(s.Name, words) }
+
+// OpenPgxStore opens the store of package postgres on the same tables.
+func (s Subject) OpenPgxStore(t *testing.T, config *pgxpool.Config, opts ...postgres.Option) *postgres.Store {
+	t.Helper()
+	config.ConnConfig.RuntimeParams["search_path"] = s.Schema
+	store, err := postgres.New(t.Context(), pgtest.Open(t, config), opts...)
+	require.NoError(t, err)
+	return store
+}
 
 // Repository is code that knows nothing of the library.
 type Repository func(ctx context.Context, db *sql.DB) error

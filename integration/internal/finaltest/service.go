@@ -23,7 +23,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
-	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 // parkedRetries is how often the service retries a parked event.
@@ -52,10 +51,7 @@ func open(t *testing.T, d dbtest.Driver) *service {
 	}
 
 	if d == dbtest.PGXPool {
-		config := pgtest.Config(t, 4)
-		config.ConnConfig.RuntimeParams["search_path"] = s.db.Schema
-		store, err := postgres.New(t.Context(), pgtest.Open(t, config))
-		require.NoError(t, err)
+		store := s.db.OpenPgxStore(t, pgtest.Config(t, 4))
 		s.store = store
 		s.exec = func(ctx context.Context, statement string) error {
 			return dbtest.ErrorOf(store.DB().Exec(ctx, statement))

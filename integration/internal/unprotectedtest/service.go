@@ -21,7 +21,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
-	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/shards"
 )
 
@@ -72,10 +71,7 @@ func open(t *testing.T, d dbtest.Driver) database {
 }
 
 func onPgxpool(t *testing.T, s dbtest.Subject) database {
-	config := pgtest.Config(t, 4)
-	config.ConnConfig.RuntimeParams["search_path"] = s.Schema
-	store, err := postgres.New(t.Context(), pgtest.Open(t, config))
-	require.NoError(t, err)
+	store := s.OpenPgxStore(t, pgtest.Config(t, 4))
 	return database{
 		Subject: s, store: store,
 		exec: func(ctx context.Context, text string) error { return dbtest.ErrorOf(store.DB().Exec(ctx, text)) },
