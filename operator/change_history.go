@@ -17,8 +17,12 @@ func listChanges(ctx context.Context, store Store, subscriberID string, limit in
 	}
 	changes, err := stores.Gather(ctx, store, allShards, list)
 
-	slices.SortStableFunc(changes, func(a, b audit.Change) int { return b.ChangedAt.Compare(a.ChangedAt) })
+	slices.SortStableFunc(changes, newestChangeFirst)
 	return changes, err
+}
+
+func newestChangeFirst(a, b audit.Change) int {
+	return b.ChangedAt.Compare(a.ChangedAt)
 }
 
 // auditSentence returns a sentence such as "ann discarded the event for shipping at 2026-01-02

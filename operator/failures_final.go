@@ -17,7 +17,7 @@ const (
 	// finalFailureWindow is how long a final failure stays in the overview.
 	finalFailureWindow = 24 * time.Hour
 
-	// These say how many of each handler's latest audit records are read to find them.
+	// The overview and the search read this many of each handler's latest audit records.
 	overviewAuditDepth = 100
 	searchAuditDepth   = 1000
 
@@ -40,8 +40,8 @@ func (r *sectionReader) readRecentFinalFailures(ctx context.Context, subscribers
 	return firstPage(filter(failures, isRecent))
 }
 
-// searchFinalFailures returns the latest final failures that mention a search text. It too gives
-// way to a database in trouble.
+// searchFinalFailures returns the latest final failures that mention a search text. Like the
+// overview, it skips them if another section has failed.
 func (r *sectionReader) searchFinalFailures(ctx context.Context, related relatedFilter) []audit.Change {
 	if len(r.missing) > 0 {
 		return nil
@@ -65,7 +65,7 @@ func listFinalFailures(ctx context.Context, store Store, subscribers []subscribe
 		failures = append(failures, filter(records, isFinalFailure)...)
 	}
 
-	slices.SortStableFunc(failures, func(a, b audit.Change) int { return b.ChangedAt.Compare(a.ChangedAt) })
+	slices.SortStableFunc(failures, newestChangeFirst)
 	return failures
 }
 

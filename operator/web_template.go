@@ -66,10 +66,10 @@ func parsePage(files assets, formatPayload func(limit int, payload []byte) strin
 		"claimReason": claimReason,
 		"isDiscarded": parking.IsDiscarded,
 		"outcome":     claimOutcome,
+		"topic":       topicOf,
 
 		"finalFailureOf":     finalFailureOf,
 		"finalFailureReason": finalFailureReason,
-		"topic":              topicOf,
 
 		// Explanations that the CLI prints too.
 		"auditSentence": auditSentence,
