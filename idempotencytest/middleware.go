@@ -83,7 +83,7 @@ func (s *Service) observeHandler(next message.HandlerFunc) message.HandlerFunc {
 	}
 }
 
-// observeCallback has an OnFinalFailure callback checked like a handler.
+// observeCallback wraps an OnFinalFailure callback so that it gets the same checks as a handler.
 func (s *Service) observeCallback(callback handlerctx.FailureCallback) handlerctx.FailureCallback {
 	return func(ctx context.Context, cause error) error {
 		s.run.recordFinalFailure(handlerctx.From(ctx).Key.EventID, cause)

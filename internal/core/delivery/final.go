@@ -46,8 +46,8 @@ func (f *finalFailure) hasBegun() bool {
 	return f.cause != nil
 }
 
-// addCause adds the handler's error to err, with which the callbacks' last attempt failed. It must
-// come after the retry policy has seen err, or a permanent cause would hide an outage.
+// addCause adds the handler's error to the error of a failed callback. Call it only after the retry
+// policy has seen err, or a permanent cause would hide an outage.
 func (f *finalFailure) addCause(kind fault.Kind, err error) error {
 	if !f.hasBegun() || errors.Is(err, f.cause) {
 		return err
@@ -62,8 +62,9 @@ func (f *finalFailure) addCause(kind fault.Kind, err error) error {
 }
 
 // isFinalFailure reports whether the handler's OnFinalFailure callbacks should run instead of step.
-// If the library gives up on the event without them, it logs why. kind is the attempt's own
-// finding, before the retry policy's. An error means that the database has kept it from deciding.
+// If the library gives up on the event without them, it logs why. kind is what the attempt blamed
+// for the failure, which the retry policy may have overruled. It returns an error if it can't read
+// the parked event.
 func (d *delivery) isFinalFailure(step retry.Step, kind fault.Kind, cause error) (bool, error) {
 	if d.final.hasBegun() || !d.final.lastRun.HasFailureCallbacks() {
 		return false, nil

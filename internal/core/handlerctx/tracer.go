@@ -52,7 +52,7 @@ func (c *Context) ReportLateUse() {
 		return
 	}
 
-	// No retry repeats the work of an [OnFinalFailure] callback, so it must not commit without it.
+	// If an [OnFinalFailure] callback used c by mistake, committing would lose that work for good.
 	if successor := c.successor.Load(); successor != nil {
 		successor.ifRunning(func(*Context) { successor.markRollbackLocked(errHandlersTx) })
 	}

@@ -71,8 +71,8 @@ func NewFailures(log FailureLog, logger watermill.LoggerAdapter) *Failures {
 
 // Listen saves the error when an event fails, and deletes it when the event succeeds.
 func (f *Failures) Listen(ctx context.Context, result event.Result) {
-	// The event has a claim now, which the store has to know so that it keeps this error. Any
-	// earlier error is deleted below.
+	// Stores delete the errors of claimed events, unless they're saved as Processed. That outcome
+	// also makes the switch below delete any earlier error.
 	if result.IsFailureHandled {
 		result.Outcome = event.Processed
 		f.save(context.WithoutCancel(ctx), result)
@@ -165,6 +165,7 @@ func (f *Failures) save(ctx context.Context, result event.Result) {
 		return
 	}
 
+	// A handled failure goes to the audit log, so it leaves nothing to sweep.
 	if !result.IsFailureHandled {
 		f.rememberKey(key)
 	}

@@ -91,6 +91,7 @@ func handle(handlerCtx *handlerctx.Context, work Work) (handlerOutput, error) {
 		return handlerOutput{}, err
 	}
 
+	// A callback can't ask for the responses that its handler received.
 	if !handlerCtx.IsFailureCallback {
 		if err := handlerCtx.Calls.CheckAllUsed(); err != nil {
 			return handlerOutput{}, err

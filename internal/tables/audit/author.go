@@ -10,7 +10,7 @@ type Author struct {
 	Action string
 
 	// OnSaveError is called when a change has committed but couldn't be added to the audit log. It
-	// must not be nil in a context's Author.
+	// must be set if the Author is passed to [WithAuthor].
 	OnSaveError func(subjects []Subject, err error)
 }
 
