@@ -17,7 +17,7 @@ var discardOutboxAction = action{
 
 	successText: "The message was discarded.",
 	auditPhrase: "discarded the message from the outbox",
-	argsHelp:    "the name of an outbox and the number of a message in it",
+	argsHelp:    "the name of an outbox and the number of a message in it, or --topic and a topic",
 
 	kind:    kindOutbox,
 	prepare: prepareDiscardOutbox,
@@ -51,9 +51,13 @@ func applyDiscardOutbox(ctx context.Context, _ Store, c *change) (bool, error) {
 		return false, err
 	}
 
-	saveAuditRecordIn(ctx, msg.db, audit.Subject{
-		EventID:  msg.ID(),
-		Position: fmt.Sprintf("%s, number %d, for topic %s", msg.Outbox, msg.Number, msg.Topic),
-	})
+	saveAuditRecordIn(ctx, msg.db, msg.auditSubject())
 	return true, nil
+}
+
+func (m outboxMessage) auditSubject() audit.Subject {
+	return audit.Subject{
+		EventID:  m.ID(),
+		Position: fmt.Sprintf("%s, number %d, for topic %s", m.Outbox, m.Number, m.Topic),
+	}
 }

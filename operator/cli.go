@@ -84,6 +84,11 @@ func (c *cli) printsJSON(command string) bool {
 
 // dispatch runs the read-only commands, and passes everything else to [cli.dispatchChange].
 func (c *cli) dispatch(ctx context.Context, command string, args []string) error {
+	discardsTopic := command == discardOutboxName && len(args) == 1 && c.flags.topic != ""
+	if !discardsTopic && (c.flags.topic != "" || c.flags.savePath != "") {
+		return errMisplacedTopic
+	}
+
 	if read, ok := readCommands[command]; ok && read.accepts(args) {
 		return read.run(ctx, c, argAt(args, 0), argAt(args, 1))
 	}
@@ -111,6 +116,9 @@ func (c *cli) dispatchChange(ctx context.Context, command string, args []string)
 		return errMisplacedSince
 	}
 
+	if c.flags.topic != "" {
+		return c.runDiscardTopic(ctx, req.Owner)
+	}
 	if !isAction || len(args) != argCount(command, act) {
 		return errUsage
 	}

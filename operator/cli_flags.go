@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -14,6 +15,8 @@ type cliFlags struct {
 	noPayloads bool
 	token      string
 	since      string
+	topic      string
+	savePath   string
 
 	// hasToken and hasSince are true even if the flag's value is empty, as happens when a script
 	// passes an unset variable.
@@ -70,7 +73,21 @@ func newFlagSet(flags *cliFlags) *flag.FlagSet {
 		flags.hasSince = true
 		return nil
 	})
+	set.Func("topic", "", setOnce(&flags.topic))
+	set.Func("save", "", setOnce(&flags.savePath))
 	return set
+}
+
+// setOnce parses a flag that must not be silently ignored, as it would be if a script passed an
+// unset variable or the user repeated the flag.
+func setOnce(target *string) func(value string) error {
+	return func(value string) error {
+		if value == "" || *target != "" {
+			return errors.New("pass this flag once, with a value that isn't empty")
+		}
+		*target = value
+		return nil
+	}
 }
 
 // checkToken refuses a --token flag that wouldn't limit the action as the user expects.

@@ -62,11 +62,14 @@ const helpText = helpLegend + `  Inspect:
   not-executed NAME KEY           mark an uncertain call as not executed, so it can be made again
   discard SUBSCRIBER ID           delete the unpublished messages that a handler returned for an event
   discard-outbox OUTBOX NUMBER    delete a message that's blocking an outbox
+  discard-outbox OUTBOX --topic TOPIC
+                                  delete all of a topic's waiting and delayed messages
 
   Flags:
   --json                          print JSON (for the commands under Inspect)
   --yes                           don't ask for confirmation
   --token TOKEN                   with --yes, change only the events covered by a token from "group" or "parked"
+  --save FILE                     with --topic, first save the messages to a new file as JSON
   --exact                         make "correct" use FILE as is, without checking its encoding or line endings
   --no-payloads                   hide message payloads, metadata, and call requests and responses
   --                              stop parsing flags, so you can pass an ID that starts with a dash

@@ -62,6 +62,11 @@ func TestOutbox(t *testing.T) {
 	outboxtest.Run(t, drivers)
 }
 
+func TestDiscardTopic(t *testing.T) {
+	t.Parallel()
+	outboxtest.RunDiscardTopic(t, drivers)
+}
+
 func TestUnprotectedWrites(t *testing.T) {
 	t.Parallel()
 	unprotectedtest.Run(t, dbtest.Drivers{dbtest.PGXPool, dbtest.PGX, dbtest.Modernc}.WithWAL())

@@ -10,6 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
@@ -56,4 +57,41 @@ func (m *Meter) Outboxes(t *testing.T) {
 
 	all = slices.DeleteFunc(all, func(s idempotency.OutboxStats) bool { return s.Name != name })
 	require.EqualValues(t, messages, all[0].Messages, "the estimate is wrong")
+
+	m.discardTopic(t, messages, catalogue)
+}
+
+// discardTopic checks that each pass over the backlog reads a row twice, for its size and its
+// content, and not once for each batch.
+func (m *Meter) discardTopic(t *testing.T, backlog, catalogue int) {
+	t.Helper()
+
+	const name, perTable, envelope = "idempotency_outbox", 600, `'{"destination_topic":"gone"}'`
+	ctx := t.Context()
+
+	require.NoError(t, outbox.Migrate(ctx, cmp.Or(m.Others, m.Pool), outbox.WithSchema(m.Schema), outbox.WithDelays()))
+	m.Load(t, m.Analyze+"{schema}."+name+"_delayed")
+	m.Insert(t, name+"_delayed (id, due_at, envelope)", "i + 1, "+m.Ago+", "+envelope, 0, perTable)
+	if m.Dialect == (tables.PostgreSQL{}) {
+		m.Insert(t, name+` ("offset", uuid, transaction_id, payload)`, "i + 1, '', '1', "+envelope, 0, perTable)
+	} else {
+		m.Insert(t, name+" (id, created_at, envelope)", "i + 1, "+m.Ago+", "+envelope, 0, perTable)
+	}
+
+	var selection *outboxes.Selection
+	onePass := 2 * (backlog + 2*perTable)
+	m.checkReads(t, []Operation{
+		{"SelectTopic", onePass + catalogue, func() (err error) {
+			selection, err = m.parts.Outboxes.SelectTopic(ctx, name, "gone", func(outboxes.Message) error { return nil })
+			return err
+		}},
+		{"Discard a topic", onePass + 20*perTable, func() error {
+			return selection.Discard(ctx, outboxes.Recorder{
+				Table:    m.parts.Audit,
+				Author:   &audit.Author{},
+				Describe: func(outboxes.Message) audit.Subject { return audit.Subject{} },
+			})
+		}},
+	})
+	require.EqualValues(t, 2*perTable, selection.Discarded)
 }

@@ -57,6 +57,11 @@ func TestOutbox(t *testing.T) {
 	outboxtest.Run(t, dbtest.Drivers{dbtest.MySQL})
 }
 
+func TestDiscardTopic(t *testing.T) {
+	t.Parallel()
+	outboxtest.RunDiscardTopic(t, dbtest.Drivers{dbtest.MySQL})
+}
+
 func TestPool(t *testing.T) {
 	t.Parallel()
 	pooltest.Run(t, drivers)

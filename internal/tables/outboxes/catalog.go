@@ -56,13 +56,13 @@ func (o outbox) qualifiedTable() string {
 	return o.schemaPrefix + o.table
 }
 
-// render fills in the {table} and {zone} placeholders in one of the [Statements].
+// render fills in the placeholders for the outbox's table in one of the [Statements].
 func (o outbox) render(statement string) string {
 	zone := "'UTC'"
 	if o.hasLocalTime {
 		zone = "current_setting('TimeZone')"
 	}
-	return tables.Placeholders{"table": o.qualifiedTable(), "zone": zone}.Expand(statement)
+	return tables.Placeholders{"table": o.qualifiedTable(), "unqualifiedTable": o.table, "zone": zone}.Expand(statement)
 }
 
 // findByName looks up an outbox by a name from [Tables.ListReadable] or [FullName]. Going through

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
-	"fmt"
 	"math"
 	"time"
 
@@ -52,7 +51,9 @@ type Message struct {
 	// EventID is empty unless the metadata contains [idempotency.EventIDMetadata].
 	EventID string
 
+	// A delayed message that hasn't moved to the outbox yet has DueAt instead of StoredAt.
 	StoredAt time.Time
+	DueAt    time.Time `json:",omitzero"`
 
 	// Bytes is the size of the full payload, even if Payload is truncated.
 	Bytes int64
@@ -62,6 +63,9 @@ type Message struct {
 
 	// IsCut is true if Payload is truncated. It's false if no content was requested.
 	IsCut bool
+
+	// contentHash identifies the message in a [Selection], and isn't set anywhere else.
+	contentHash uint64
 }
 
 // Message returns the message with the given number from the named outbox, with its payload
@@ -123,7 +127,12 @@ func (t *Tables) Discard(ctx context.Context, name string, number, stamp int64) 
 		return false, box.readError(err)
 	}
 
-	existed, err := t.deleteMessage(ctx, box, number, stamp)
+	var existed bool
+	err = t.tables.Write(ctx, func(conn tables.Conn) error {
+		deleted, err := t.deleteMessages(ctx, conn, t.waitingTable(box), []Message{{Number: number, Stamp: stamp}})
+		existed = deleted > 0
+		return err
+	})
 	if err != nil {
 		return false, tables.WrapError("discard a message of outbox "+box.name(), err)
 	}
@@ -177,33 +186,4 @@ func (t *Tables) isFirstMessage(ctx context.Context, box outbox, number int64) (
 		return false, err
 	}
 	return number == firstNumber, nil
-}
-
-// deleteMessage deletes the message with the given number and stamp, and reports whether there was
-// one.
-func (t *Tables) deleteMessage(ctx context.Context, box outbox, number, stamp int64) (bool, error) {
-	statement := t.discardMessage
-	if box.mayMoveLease {
-		statement = t.discardAndKeepLease
-	}
-
-	var deleted int64
-	err := t.tables.Write(ctx, func(conn tables.Conn) error {
-		if t.lockOutbox != "" {
-			if _, err := conn.ExecContext(ctx, t.lockOutbox, box.qualifiedTable()); err != nil {
-				return err
-			}
-		}
-
-		var err error
-		deleted, err = tables.Affected(conn.ExecContext(ctx, box.render(statement), number, stamp))
-		return err
-	})
-	if isDenied(err) {
-		return false, fmt.Errorf("%w; grant DELETE on the table", ErrNoAccess)
-	}
-	if err != nil {
-		return false, err
-	}
-	return deleted != 0, nil
 }

@@ -1,5 +1,7 @@
 package outboxes
 
+import "strings"
+
 // These SQL expressions compute a message's stamp, a bigint that distinguishes messages with the
 // same number. Numbers can be reused when a sequence falls behind, for example after a failover or
 // after the database is moved. Every statement that deletes a message therefore checks its stamp
@@ -27,8 +29,9 @@ type Statements struct {
 	// columns are its number, creation time, envelope and stamp.
 	readMessage string
 
-	// discardMessage deletes the message with number $1 and stamp $2.
-	discardMessage string
+	// waiting is for the outbox itself, and delayed for its table of delayed messages.
+	waiting batchStatements
+	delayed batchStatements
 
 	// nextDelayed returns the ID and due time of the first delayed message, the database's time,
 	// and the number of delayed messages, up to $1. It returns no row if there are none.
@@ -37,16 +40,33 @@ type Statements struct {
 	// beforeRead configures the transaction that a query runs in. It's only set on PostgreSQL.
 	beforeRead string
 
-	// lockOutbox takes the advisory lock that forwarders take before they acquire or renew the
-	// lease on the table $1. It's only set on PostgreSQL.
+	// lockOutbox takes the advisory lock on the table $1. Instances take it before they acquire or
+	// renew an outbox's lease, or move messages out of a delayed table. It's only set on PostgreSQL.
 	lockOutbox string
 
-	// discardAndKeepLease is like discardMessage, but preserves a forwarder's lease that's stored
-	// on the message. It's only set on PostgreSQL.
+	// lockMoves keeps instances from moving delayed messages to the outbox. A move copies messages
+	// without locking them, so the copy of a discarded one would survive. It's only set on MySQL.
+	lockMoves string
+
+	// discardAndKeepLease is like waiting.discard, but preserves a forwarder's lease that's stored
+	// on one of the messages. It's only set on PostgreSQL.
 	discardAndKeepLease string
 
 	// insertColumns lists the columns that the role may insert into. It's only set on MySQL.
 	insertColumns string
+}
+
+// batchStatements holds the SQL that works on a batch of messages in one table.
+type batchStatements struct {
+	// listSizes returns the number and stored size of the first $2 messages after number $1.
+	listSizes string
+
+	// readRange returns the messages after number $1, up to and including number $2. It has the
+	// columns of readMessage, except that a delayed message's time is its due time.
+	readRange string
+
+	// discard deletes messages by number and stamp. See [Tables.bindMessages] for its arguments.
+	discard string
 }
 
 // countAndFirstDelayed ends nextDelayed in every dialect. The count is ordered so that it too reads
@@ -76,7 +96,8 @@ var postgreSQLStatements = Statements{
 	lockOutbox: `select set_config('lock_timeout', '5s', true), set_config('enable_seqscan', 'off', true),
 		pg_advisory_xact_lock(hashtextextended($1, 0))`,
 
-	discardMessage: `delete from {table} where "offset" = $1 and ` + PostgreSQLStamp + ` = $2`,
+	waiting: postgreSQLWaiting,
+	delayed: postgreSQLBatches("id", "due_at", "envelope", `hashtextextended(concat(id, '/', extract(epoch from due_at)), 0)`),
 
 	// An active lease moves to the next message, since another instance would otherwise publish the
 	// messages that the lease holder has in memory. The holder finds the moved lease by its "batch"
@@ -84,16 +105,38 @@ var postgreSQLStatements = Statements{
 	//
 	// Locked messages are skipped. A forwarder that has locked a message is about to delete it, and
 	// may itself be waiting for lockOutbox.
-	discardAndKeepLease: `with gone as (delete from {table} where "offset" = $1 and ` + PostgreSQLStamp + ` = $2 returning "offset", metadata), moved as (
+	discardAndKeepLease: `with gone as (` + postgreSQLWaiting.discard + ` returning "offset", metadata), moved as (
 			` + moveLease + `
 		) select 1 from gone`,
 }
 
-// moveLease copies an unexpired lease from the deleted message, "gone", to the next one. If the
-// lease already has a "batch" field, it keeps it, because the right side of || wins.
-const moveLease = `update {table} next set metadata = (jsonb_build_object('batch', gone."offset"::text) || gone.metadata::jsonb)::json from gone
-			where (gone.metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
-				and next."offset" = (select "offset" from {table} where "offset" > $1 order by "offset" limit 1 for update skip locked)`
+// moveLease copies the latest unexpired lease from the deleted messages, "gone", to the next message
+// that stays. If the lease already has a "batch" field, it keeps it, because the right side of ||
+// wins.
+const moveLease = `update {table} next set metadata = (jsonb_build_object('batch', leased."offset"::text) || leased.metadata::jsonb)::json
+			from (select * from gone where (metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
+				order by (metadata ->> 'leased_until')::float8 desc limit 1) leased
+			where next."offset" = (select "offset" from {table}
+				where "offset" > leased."offset" and "offset" not in (select "offset" from gone)
+				order by "offset" limit 1 for update skip locked)`
+
+var postgreSQLWaiting = postgreSQLBatches(`"offset"`, "created_at at time zone {zone}", "payload", PostgreSQLStamp)
+
+// postgreSQLBatches takes an SQL expression for each part of a message. The stamp has to depend on
+// the number, because the two are looked up in separate lists.
+func postgreSQLBatches(number, time, envelope, stamp string) batchStatements {
+	return batchStatements{
+		// Unlike octet_length, pg_column_size also takes the JSON column of watermill-sql's table.
+		listSizes: `select ` + number + `, coalesce(pg_column_size(` + envelope + `), 0)
+			from {table} where ` + number + ` > $1 order by 1 limit $2`,
+
+		readRange: `select ` + number + `, to_json(` + time + `), ` + envelope + `, ` + stamp + `
+			from {table} where ` + number + ` > $1 and ` + number + ` <= $2 order by 1`,
+
+		discard: `delete from {table} where ` + number + ` = any (array(select unnest($1::text::bigint[])))
+			and ` + stamp + ` = any (array(select unnest($2::text::bigint[])))`,
+	}
+}
 
 // findOnPostgreSQL lists the outboxes in the store's schema, whose prefix is $1, and in schemas
 // without a claims table. The joins rule out tables that lack an outbox's columns.
@@ -153,10 +196,33 @@ var mySQLStatements = Statements{
 
 	readMessage: selectWithLockTimeout + `id, concat(created_at), envelope, ` + MySQLStamp + ` from {table} where id >= $1 and id <= $2 order by id limit 1`,
 
-	discardMessage: `delete from {table} where id = $1 and ` + MySQLStamp + ` = $2`,
+	waiting: mySQLBatches("created_at"),
+	delayed: mySQLBatches("due_at"),
+
+	lockMoves: `select id from {table}_lease limit 1 for update`,
 
 	nextDelayed: selectWithLockTimeout + `id, concat(due_at), concat(utc_timestamp(6)),` + countAndFirstDelayed,
 }
+
+func mySQLBatches(timeColumn string) batchStatements {
+	stamp := strings.ReplaceAll(MySQLStamp, "created_at", timeColumn)
+
+	return batchStatements{
+		listSizes: selectWithLockTimeout + `id, length(envelope) from {table} where id > $1 order by id limit $2`,
+
+		readRange: selectWithLockTimeout + `id, concat(` + timeColumn + `), envelope, ` + stamp + `
+			from {table} where id > $1 and id <= $2 order by id limit 1000000`,
+
+		// The join forces primary key lookups. With IN, the server may scan the table, and wait for
+		// handlers that haven't committed yet.
+		discard: `delete /*+ SET_VAR(sql_safe_updates = 0) */ {table} from ({selects}) batch straight_join {table} force index (primary)
+			where {table}.id = batch.id and ` + stamp + ` = batch.stamp`,
+	}
+}
+
+// discardOnVitess replaces MySQL's join, which vtgate can't route, with an index hint.
+const discardOnVitess = `delete /*+ index({unqualifiedTable} primary) */ from {table}
+	where id in ({numbers}) and (id, ` + MySQLStamp + `) in ({pairs})`
 
 var sqliteStatements = Statements{
 	findOutboxes: `select name from main.sqlite_master where type = 'table' and name like 'idempotency%outbox%'`,
@@ -168,7 +234,20 @@ var sqliteStatements = Statements{
 
 	readMessage: `select id, created_at, envelope, ` + SQLiteStamp + ` from {table} where id >= $1 and id <= $2 order by id limit 1`,
 
-	discardMessage: `delete from {table} where id = $1 and ` + SQLiteStamp + ` = $2`,
+	waiting: sqliteBatches("created_at"),
+	delayed: sqliteBatches("due_at"),
 
 	nextDelayed: `select id, due_at, strftime('%Y-%m-%dT%H:%M:%fZ', 'now'),` + countAndFirstDelayed,
+}
+
+func sqliteBatches(timeColumn string) batchStatements {
+	stamp := strings.ReplaceAll(SQLiteStamp, "created_at", timeColumn)
+
+	return batchStatements{
+		listSizes: `select id, length(envelope) from {table} where id > $1 order by id limit $2`,
+
+		readRange: `select id, ` + timeColumn + `, envelope, ` + stamp + ` from {table} where id > $1 and id <= $2 order by id`,
+
+		discard: `delete from {table} where id in ({numbers}) and (id, ` + stamp + `) in (values {pairs})`,
+	}
 }

@@ -199,6 +199,10 @@ func recordOutboxes(t *testing.T, server *goldentest.Server, p stores.Parts) *go
 	f.Add("Discard")(p.Outboxes.Discard(ctx, name, 7, 70))
 	server.Answer(goldentest.Answers{find: {p.Tables.Schema, name, false, true, false, true}})
 	f.Add("Discard with local times and without UPDATE")(p.Outboxes.Discard(ctx, name, 7, 70))
+
+	// A topic's messages are deleted with the same statements as a single one.
+	server.Answer(goldentest.Answers{"pg_column_size": {7, 30}, "length(envelope)": {7, 30}})
+	f.Add("SelectTopic")(p.Outboxes.SelectTopic(ctx, name, "labels", nil))
 	return f
 }
 

@@ -26,7 +26,15 @@ set transaction isolation level read committed;
 start transaction read write;
 
 -- Discard
-/*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_outbox where id = 7 and coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0) = 70;
+/*M! set statement sql_safe_updates = 0 for */ delete /*+ SET_VAR(sql_safe_updates = 0) */ `shop`.idempotency_outbox from (select 7 as id, 70 as stamp) batch straight_join `shop`.idempotency_outbox force index (primary)
+	where `shop`.idempotency_outbox.id = batch.id and coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0) = batch.stamp;
 
 -- Discard
 commit;
+
+-- SelectTopic
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, length(envelope) from `shop`.idempotency_outbox where id > 0 order by id limit 200;
+
+-- SelectTopic
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), envelope, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)
+	from `shop`.idempotency_outbox where id > 0 and id <= 7 order by id limit 1000000;

@@ -43,14 +43,27 @@ select set_config('lock_timeout', '5s', true), set_config('enable_seqscan', 'off
 	pg_advisory_xact_lock(hashtextextended($1, 0));
 
 -- Discard
-with gone as (delete from shop.idempotency_outbox where "offset" = $1 and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = $2 returning "offset", metadata), moved as (
-	update shop.idempotency_outbox next set metadata = (jsonb_build_object('batch', gone."offset"::text) || gone.metadata::jsonb)::json from gone
-	where (gone.metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
-	and next."offset" = (select "offset" from shop.idempotency_outbox where "offset" > $1 order by "offset" limit 1 for update skip locked)
+with gone as (delete from shop.idempotency_outbox where "offset" = any (array(select unnest($1::text::bigint[])))
+	and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (array(select unnest($2::text::bigint[]))) returning "offset", metadata), moved as (
+	update shop.idempotency_outbox next set metadata = (jsonb_build_object('batch', leased."offset"::text) || leased.metadata::jsonb)::json
+	from (select * from gone where (metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
+	order by (metadata ->> 'leased_until')::float8 desc limit 1) leased
+	where next."offset" = (select "offset" from shop.idempotency_outbox
+	where "offset" > leased."offset" and "offset" not in (select "offset" from gone)
+	order by "offset" limit 1 for update skip locked)
 	) select 1 from gone;
 
 -- Discard with local times and without UPDATE
 select "offset", to_json(created_at at time zone current_setting('TimeZone')) from shop.idempotency_outbox order by "offset" limit $1;
 
 -- Discard with local times and without UPDATE
-delete from shop.idempotency_outbox where "offset" = $1 and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = $2;
+delete from shop.idempotency_outbox where "offset" = any (array(select unnest($1::text::bigint[])))
+	and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (array(select unnest($2::text::bigint[])));
+
+-- SelectTopic
+select "offset", coalesce(pg_column_size(payload), 0)
+	from shop.idempotency_outbox where "offset" > $1 order by 1 limit $2;
+
+-- SelectTopic
+select "offset", to_json(created_at at time zone current_setting('TimeZone')), payload, hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0)
+	from shop.idempotency_outbox where "offset" > $1 and "offset" <= $2 order by 1;

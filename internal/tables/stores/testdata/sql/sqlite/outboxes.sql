@@ -16,7 +16,13 @@ select id, created_at, envelope, coalesce(cast(round(julianday(created_at) * 864
 pragma main.synchronous = full; pragma query_only = off; begin immediate; savepoint idempotency_claim;
 
 -- Discard
-delete from main.idempotency_outbox where id = $1 and coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0) = $2;
+delete from main.idempotency_outbox where id in (7) and (id, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0)) in (values (7, 70));
 
 -- Discard
 commit;
+
+-- SelectTopic
+select id, length(envelope) from main.idempotency_outbox where id > $1 order by id limit $2;
+
+-- SelectTopic
+select id, created_at, envelope, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0) from main.idempotency_outbox where id > $1 and id <= $2 order by id;

@@ -27,7 +27,8 @@ set session transaction isolation level read committed;
 start transaction read write;
 
 -- Discard
-/*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_outbox where id = 7 and coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0) = 70;
+/*M! set statement sql_safe_updates = 0 for */ delete /*+ index(idempotency_outbox primary) */ from `shop`.idempotency_outbox
+	where id in (7) and (id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)) in ((7, 70));
 
 -- Discard
 commit;
@@ -35,3 +36,10 @@ commit;
 -- Discard
 set autocommit = 1, transaction_mode = 'MULTI', workload = 'OLTP';
 set session transaction isolation level Repeatable Read;
+
+-- SelectTopic
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, length(envelope) from `shop`.idempotency_outbox where id > 0 order by id limit 200;
+
+-- SelectTopic
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), envelope, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)
+	from `shop`.idempotency_outbox where id > 0 and id <= 7 order by id limit 1000000;

@@ -1,0 +1,156 @@
+package outboxes
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+const (
+	// These limit a batch. A message that's larger than maxBatchBytes gets a batch of its own.
+	maxBatchMessages = 200
+	maxBatchBytes    = 4 << 20
+
+	// batchReadTimeout limits each query. A pass over a whole table has no deadline.
+	batchReadTimeout = time.Minute
+)
+
+// messageTable is an outbox or its table of delayed messages, along with the matching SQL.
+type messageTable struct {
+	outbox
+	batchStatements
+
+	// movesTo is the outbox that a delayed table belongs to, and nil for an outbox.
+	movesTo *outbox
+}
+
+func (t *Tables) waitingTable(box outbox) messageTable {
+	table := messageTable{outbox: box, batchStatements: t.waiting}
+	if box.mayMoveLease {
+		table.discard = t.discardAndKeepLease
+	}
+	if _, isVitess := t.tables.Dialect.(tables.Vitess); isVitess {
+		table.discard = discardOnVitess
+	}
+	return table
+}
+
+func (m messageTable) isDelayed() bool {
+	return m.movesTo != nil
+}
+
+// numberRange covers the messages that follow the number after, up to and including last.
+type numberRange struct {
+	after int64
+	last  int64
+}
+
+// eachBatch divides a table into batches, and calls do for each one in order.
+func (t *Tables) eachBatch(ctx context.Context, table messageTable, do func(numberRange) error) error {
+	var last int64
+	for {
+		var batches []numberRange
+		var listed, batchBytes int
+		err := t.readBatch(ctx, table, table.listSizes, []any{last, maxBatchMessages}, func(row *sql.Rows) error {
+			previous := last
+			var size int
+			if err := row.Scan(&last, &size); err != nil {
+				return err
+			}
+
+			if listed == 0 || batchBytes+size > maxBatchBytes {
+				batches = append(batches, numberRange{after: previous})
+				batchBytes = 0
+			}
+			batches[len(batches)-1].last = last
+			batchBytes += size
+			listed++
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+
+		for _, batch := range batches {
+			if err := do(batch); err != nil {
+				return err
+			}
+		}
+		if listed < maxBatchMessages {
+			return nil
+		}
+	}
+}
+
+// readBatch is [Tables.read] with a timeout, and with errors that name the table.
+func (t *Tables) readBatch(
+	ctx context.Context, table messageTable, query string, args []any, scan func(row *sql.Rows) error,
+) error {
+	ctx, cancel := context.WithTimeout(ctx, batchReadTimeout)
+	defer cancel()
+
+	if err := t.read(ctx, table.outbox, query, args, scan); err != nil {
+		return table.readError(err)
+	}
+	return nil
+}
+
+// deleteMessages deletes messages in conn's transaction, and returns how many of them existed.
+func (t *Tables) deleteMessages(ctx context.Context, conn tables.Conn, table messageTable, msgs []Message) (int64, error) {
+	if err := t.lock(ctx, conn, table); err != nil {
+		return 0, err
+	}
+
+	statement, args := t.bindMessages(table.discard, msgs)
+	deleted, err := tables.Affected(conn.ExecContext(ctx, table.render(statement), args...))
+	if isDenied(err) {
+		return 0, fmt.Errorf("%w; grant DELETE on the table", ErrNoAccess)
+	}
+	return deleted, err
+}
+
+// lock has to come before any row locks, since that's the order in which instances take them.
+func (t *Tables) lock(ctx context.Context, conn tables.Conn, table messageTable) error {
+	if t.lockOutbox != "" {
+		_, err := conn.ExecContext(ctx, t.lockOutbox, table.qualifiedTable())
+		return err
+	}
+	if t.lockMoves == "" || !table.isDelayed() {
+		return nil
+	}
+
+	_, err := conn.ExecContext(ctx, table.movesTo.render(t.lockMoves))
+	if isDenied(err) {
+		return fmt.Errorf("%w; grant SELECT and UPDATE on %s_lease", ErrNoAccess, table.movesTo.name())
+	}
+	return err
+}
+
+// bindMessages passes the messages' numbers and stamps to a statement. PostgreSQL gets them as the
+// arrays $1 and $2. The other databases have no arrays, so they get lists in the statement's text.
+func (t *Tables) bindMessages(statement string, msgs []Message) (string, []any) {
+	var numbers, stamps, pairs, selects []string
+	for _, msg := range msgs {
+		number := strconv.FormatInt(msg.Number, 10)
+		stamp := strconv.FormatInt(msg.Stamp, 10)
+
+		numbers = append(numbers, number)
+		stamps = append(stamps, stamp)
+		pairs = append(pairs, "("+number+", "+stamp+")")
+		selects = append(selects, "select "+number+" as id, "+stamp+" as stamp")
+	}
+
+	if _, hasArrays := t.tables.Dialect.(tables.PostgreSQL); hasArrays {
+		return statement, []any{numbers, stamps}
+	}
+	return tables.Placeholders{
+		"numbers": strings.Join(numbers, ", "),
+		"pairs":   strings.Join(pairs, ", "),
+		"selects": strings.Join(selects, " union all "),
+	}.Expand(statement), nil
+}

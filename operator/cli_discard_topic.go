@@ -1,0 +1,179 @@
+package operator
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+const discardTopicConsequence = "They are deleted, and the messages behind them go on without them. " +
+	"Messages that are published from now on stay. " +
+	"If an instance is sending one at this moment, it may still arrive. You cannot undo this."
+
+var errMisplacedTopic = fmt.Errorf("%w; --topic and --save work only in this command: "+
+	"discard-outbox OUTBOX --topic TOPIC [--save FILE]", errRefused)
+
+// topicDiscard is one use of discard-outbox --topic. It isn't one of the [actions], because it can
+// take minutes, and because no token could carry its selection from one request to the next.
+type topicDiscard struct {
+	store  Store
+	outbox string
+	topic  string
+
+	// These are set by [topicDiscard.selectMessages].
+	db        stores.Database
+	selection *outboxes.Selection
+}
+
+// runDiscardTopic counts and optionally saves a topic's messages, and then deletes exactly those.
+func (c *cli) runDiscardTopic(ctx context.Context, outboxName string) error {
+	d := &topicDiscard{store: c.store, outbox: outboxName, topic: c.flags.topic}
+
+	var err error
+	switch {
+	case c.flags.savePath == "":
+		err = d.selectMessages(ctx, func(outboxes.Message) error { return nil })
+	case c.flags.noPayloads:
+		err = fmt.Errorf("%w; --save writes whole messages, so it can't be combined with --no-payloads", errRefused)
+	default:
+		err = d.selectAndSave(ctx, c.flags.savePath)
+	}
+	if err != nil {
+		return err
+	}
+
+	if !c.confirmDiscardTopic(ctx, d) {
+		return fmt.Errorf("%w, because you did not answer yes", errRefused)
+	}
+	return c.executeDiscardTopic(ctx, d)
+}
+
+// selectMessages passes each of the topic's messages to visit, and fails if there are none.
+func (d *topicDiscard) selectMessages(ctx context.Context, visit func(outboxes.Message) error) error {
+	// Once the outbox is found, it doesn't matter if another shard is down.
+	databases, shardsErr := databasesOf(ctx, d.store, allShards)
+
+	for _, db := range databases {
+		table, isInShard := strings.CutPrefix(d.outbox, shardPrefix(db))
+		if !isInShard {
+			continue
+		}
+
+		selection, err := db.Outboxes.SelectTopic(ctx, table, d.topic, visit)
+		if err != nil {
+			return fmt.Errorf("%w: %w", errRefused, err)
+		}
+		if selection == nil {
+			continue
+		}
+		if selection.Waiting+selection.Delayed == 0 {
+			return fmt.Errorf("%w: the outbox has no messages for the topic %q; check your spelling with status",
+				errRefused, d.topic)
+		}
+
+		d.db = db
+		d.selection = selection
+		return nil
+	}
+
+	if shardsErr != nil {
+		return shardsErr
+	}
+	return fmt.Errorf("%w: there is no outbox named %q; copy its name from status", errRefused, d.outbox)
+}
+
+// selectAndSave writes the selected messages to a new file, and leaves no file if it fails. It never
+// overwrites one, which after an interrupted discard may hold the only copy of some messages.
+func (d *topicDiscard) selectAndSave(ctx context.Context, path string) error {
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) //nolint:gosec // The user names the file.
+	if err != nil {
+		return fmt.Errorf("%w: %w; give --save the name of a new file", errRefused, err)
+	}
+
+	buffer := bufio.NewWriter(file)
+	array := jsonArrayWriter{out: buffer}
+	err = d.selectMessages(ctx, func(msg outboxes.Message) error {
+		return array.write(entryJSON{Kind: "outbox", Outbox: d.withTable(msg)})
+	})
+	if err == nil {
+		err = errors.Join(array.close(), buffer.Flush(), file.Sync())
+	}
+
+	if err := errors.Join(err, file.Close()); err != nil {
+		return errors.Join(err, os.Remove(path))
+	}
+	return nil
+}
+
+// withTable adds the name of the table that a message's number refers to.
+func (d *topicDiscard) withTable(msg outboxes.Message) *outboxMessage {
+	name := d.outbox
+	if !msg.DueAt.IsZero() {
+		name += migrations.DelayedSuffix
+	}
+	return &outboxMessage{Outbox: name, Message: msg}
+}
+
+// confirmDiscardTopic shows what would be deleted, and asks for confirmation unless --yes is set.
+func (c *cli) confirmDiscardTopic(ctx context.Context, d *topicDiscard) bool {
+	fmt.Fprintf(c.out, "Messages for the topic %q in %s:\n", d.topic, display.Line(d.outbox))
+	c.printField("waiting", display.Plural(d.selection.Waiting, "message"))
+	if d.selection.HasDelayedTable {
+		c.printField("delayed", display.Plural(d.selection.Delayed, "message"))
+	} else {
+		c.printField("delayed", "no table of delayed messages is visible to this database user")
+	}
+	if c.flags.savePath != "" {
+		c.printLineField("saved", c.flags.savePath)
+	}
+
+	if c.flags.yes {
+		return true
+	}
+
+	fmt.Fprintf(c.out, "Discard these messages?\n%s\n", discardTopicConsequence)
+	if c.flags.savePath == "" {
+		fmt.Fprintln(c.out, "To keep a copy, answer no and add --save FILE.")
+	}
+	return c.askForYes(ctx)
+}
+
+func (c *cli) executeDiscardTopic(ctx context.Context, d *topicDiscard) error {
+	userName := osUserName()
+	selection := d.selection
+
+	err := selection.Discard(ctx, outboxes.Recorder{
+		Table:    d.db.Audit,
+		Author:   audit.AuthorFromContext(withAuthor(ctx, c.store, userName, discardOutboxName)),
+		Describe: func(msg outboxes.Message) audit.Subject { return d.withTable(msg).auditSubject() },
+	})
+
+	req := changeRequest{ActionName: discardOutboxName, Owner: d.outbox}
+	logChange(ctx, c.store, userName, req, err, "topic", d.topic, "messages", selection.Discarded)
+	fmt.Fprintf(c.out, "Discarded: %s.\n", display.Plural(selection.Discarded, "message"))
+
+	if err != nil && c.flags.savePath != "" {
+		return fmt.Errorf("%w; to finish, keep the saved file and run the command again with a new one", err)
+	}
+	if err != nil {
+		return fmt.Errorf("%w; to finish, run the command again", err)
+	}
+
+	if gone := selection.Waiting + selection.Delayed - selection.Discarded; gone > 0 {
+		fmt.Fprintf(c.out, "Published or removed in the meantime: %s.\n", display.Plural(gone, "message"))
+	}
+	if selection.Newer > 0 {
+		fmt.Fprintf(c.out, "Kept: %s that arrived after the count. "+
+			"Stop publishing to the topic, and then run the command again.\n", display.Plural(selection.Newer, "message"))
+	}
+	return nil
+}
