@@ -86,6 +86,8 @@ var furtherAims = map[string][]string{
 	"A deployment leaves no uncertain call": {"call=plain bad-provider= parking= poison-queue=on bad-database=on cuts=on lost-commits=on crashes= backlog="},
 	// The rule's main aim mostly draws Repeat.
 	"Repeat and Find settle a call without a person": {"call=find bad-provider=on backlog="},
+	// The person discards another topic's waiting and delayed messages.
+	"No message of the outbox is lost": {delaying + noFaults + noFlaws + "discard-topic=on two-handlers="},
 	// A batch has its own code for the log line.
 	"The log names each event that lacks work": {deploying + "handler=batch|ordered delivery=keyed"},
 	// On pgx, package sqlstore has a first and a last round trip of its own.
@@ -126,5 +128,5 @@ func playAimed(t *testing.T, seeds uint64, aim string) {
 	t.Helper()
 	// Pauses and delays make a seed longer, and a discard or a final failure takes events away from the rule. Statement rollback
 	// changes the round trips that some seeds aim at.
-	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= delays= discard-key= statement-rollback= final-failure= "+aim, new(pairs))
+	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= delays= discard-key= discard-topic= statement-rollback= final-failure= "+aim, new(pairs))
 }

@@ -152,6 +152,9 @@ var (
 	settle      = toggle("settle").onlyIf(having(badProvider))
 	purge       = toggle("purge").onlyIf(having(retention))
 	pauses      = choice("pause", off, "on", "on", "on").onlyIf(having(withPause))
+
+	// The handler also publishes to a topic that the broker refuses.
+	discardTopic = choice("discard-topic", off, off, "on").onlyIf(having(usesOutbox))
 )
 
 // feature is something that a seed turns on or off, or gives one of several values.

@@ -69,6 +69,10 @@ func (in *instance) publish(ctx context.Context, e *event, row effect) error {
 		}
 	}
 
+	if err := in.publishRetired(ctx, e, row); !in.goesOnAfter(err) {
+		return err
+	}
+
 	perCall := 1
 	if in.has(delays) {
 		// Some calls mix delayed and immediate messages.
@@ -90,6 +94,9 @@ func (publisher) Close() error { return nil }
 func (p publisher) Publish(topic string, msgs ...*message.Message) error {
 	if len(msgs) > 0 && msgs[0].UUID == unnamedReply {
 		return p.publishUnnamedReply()
+	}
+	if topic == retiredTopic {
+		return errors.New("no queue is bound to the topic")
 	}
 	way := kind(topic)
 	if p.has(encrypts) && (way == returned || way == forwarded) {

@@ -113,6 +113,7 @@ func (p *person) settleCalls() (hasSettled bool) {
 
 // repair does what the manual says after a fix. Events that can never succeed are discarded, or stay dead letters.
 func (p *person) repair() {
+	p.discardRetired()
 	p.settleCalls()
 	for _, e := range p.parkedEvents() {
 		subject, number := subjectOf(e), fmt.Sprint("+", e.ID)
