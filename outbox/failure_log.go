@@ -81,6 +81,9 @@ type failureTracker struct {
 	// text is the line to log, such as databaseFailureText.
 	text string
 
+	// reporter is only set for the broker's failures.
+	reporter *failureReporter
+
 	// failingSince is zero while the dependency is healthy.
 	failingSince time.Time
 
@@ -93,6 +96,10 @@ type failureTracker struct {
 
 // record notes a failure, and logs it if a log line is due.
 func (t *failureTracker) record(err error) {
+	if t.reporter != nil {
+		t.reporter.note(err)
+	}
+
 	now := time.Now()
 	if !t.isFailing() {
 		t.failingSince = now
@@ -110,6 +117,9 @@ func (t *failureTracker) record(err error) {
 
 // resolve marks the dependency as healthy, and logs the recovery if a failure was logged.
 func (t *failureTracker) resolve() {
+	if t.reporter != nil && t.isFailing() {
+		t.reporter.forget()
+	}
 	if t.logInterval > 0 {
 		t.log.writeRecovery(time.Since(t.failingSince))
 	}
@@ -122,8 +132,8 @@ func (t *failureTracker) isFailing() bool {
 	return !t.failingSince.IsZero()
 }
 
-// messageError attaches a message's offset to an error, so that the log can tell the operator which
-// message to discard.
+// messageError attaches a message's offset to an error, so that the log and the
+// [failureReporter] can tell the operator which message has failed.
 type messageError struct {
 	offset int64
 	err    error

@@ -135,7 +135,7 @@ func newForwarder(
 		brokerDelays:      delays.SupportOf(broker),
 		brokerReadsDelays: compat.ReadsDelays(broker),
 		databaseFailures:  failureTracker{log: log, text: databaseFailureText},
-		brokerFailures:    failureTracker{log: log, text: brokerText},
+		brokerFailures:    failureTracker{log: log, text: brokerText, reporter: newFailureReporter(o, logger)},
 		publishGrace:      publishGrace,
 		nextTxPollAt:      time.Now().Add(txPollInterval),
 	}
@@ -145,6 +145,9 @@ func newForwarder(
 func (f *forwarder) forward(ctx context.Context) {
 	runningForwarders.add(f)
 	defer runningForwarders.remove(f)
+
+	stopReporting := f.brokerFailures.reporter.start(ctx)
+	defer stopReporting()
 
 	var scheduling sync.WaitGroup
 	if f.outbox.hasDelays() && !f.isDraining() {

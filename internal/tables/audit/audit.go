@@ -1,5 +1,6 @@
 // Package audit stores the audit log, which records the changes that operators make through the CLI
-// or the web UI, and the events that OnFinalFailure callbacks have closed.
+// or the web UI, and the events that OnFinalFailure callbacks have closed. Package outboxes
+// keeps the latest error of a stuck outbox in the same table.
 //
 // The log is best effort. Its table may not exist yet, or the role may not have access to it, and
 // neither ever prevents a change. In both cases, the log reads as empty.

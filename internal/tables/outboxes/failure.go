@@ -1,0 +1,162 @@
+package outboxes
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// An outbox's [Failure] is stored as a row of the audit log. Unlike a row in idempotency_failure,
+// it doesn't make older releases report a failed event. This is a storage format:
+//
+//	event_id       failureKeyPrefix, followed by the outbox's name
+//	subscriber_id  empty, so that retention treats the row like an outbox's other entries
+//	action         failureAction
+//	changed_at     when the failure was last saved
+//	changed_by     failureDetails as JSON
+//	position       the error, where the manual's statements for erasing personal data find it
+const (
+	failureTable     = "idempotency_change"
+	failureKeyPrefix = "idempotency: outbox "
+	failureAction    = "outbox-failure"
+)
+
+const (
+	// RefreshInterval is how often a forwarder saves a failure that keeps happening.
+	RefreshInterval = 10 * time.Second
+
+	// precedenceTime is how long a saved failure keeps out those that it outranks. It exceeds
+	// RefreshInterval plus a forwarder's longest backoff, which is 30 seconds.
+	precedenceTime = 45 * time.Second
+
+	// staleAfter leaves time for another failure to be saved after precedenceTime.
+	staleAfter = time.Minute
+)
+
+// Attempt is a failed attempt to publish a message.
+type Attempt struct {
+	// Number is the message's sequence number in the outbox.
+	Number int64
+
+	Error string
+
+	// IsHung is true if the publisher hasn't returned yet.
+	IsHung bool `json:"-"`
+}
+
+// Outranks reports whether a tells an operator more than a later attempt does. The lowest number
+// wins, so that the report holds still while many ordering keys fail. An error also wins over a
+// hang, because a publisher that's slow to time out seems to hang before each of its errors.
+func (a Attempt) Outranks(later Attempt) bool {
+	if a.Number != later.Number {
+		return a.Number < later.Number
+	}
+	return later.IsHung && !a.IsHung
+}
+
+// Failure is what forwarders have saved about a message that they can't publish. Its times are on
+// the database's clock.
+type Failure struct {
+	Attempt
+
+	Since    time.Time
+	LastSeen time.Time
+
+	rowID  string
+	stamp  int64
+	readAt time.Time
+}
+
+// IsStale reports whether forwarders have stopped saving the failure.
+func (f Failure) IsStale() bool {
+	return f.age() >= staleAfter
+}
+
+// IsOngoing reports whether the failure has outlasted several retries and is still happening.
+func (f Failure) IsOngoing() bool {
+	return f.LastSeen.Sub(f.Since) >= RefreshInterval && !f.IsStale()
+}
+
+// yieldsTo reports whether a later attempt should replace the failure.
+func (f Failure) yieldsTo(later Attempt) bool {
+	switch {
+	case f.Attempt == later:
+		// One instance's refresh is enough for all of them.
+		return f.age() >= RefreshInterval/2
+	case f.Outranks(later):
+		return f.age() >= precedenceTime
+	default:
+		return true
+	}
+}
+
+func (f Failure) age() time.Duration {
+	return f.readAt.Sub(f.LastSeen)
+}
+
+// failureDetails holds the parts of a [Failure] that have no column.
+type failureDetails struct {
+	Number int64 `json:"number"`
+	Stamp  int64 `json:"stamp"`
+	IsHung bool  `json:"hung,omitempty"`
+
+	// Since is left out of a message's first row, whose changed_at has the same meaning.
+	Since time.Time `json:"since,omitzero"`
+}
+
+// Failure returns the named outbox's saved failure, and the failed message without its content.
+// The message is nil if it has left the outbox, and both are nil if no failure is saved.
+func (t *Tables) Failure(ctx context.Context, name string) (*Failure, *Message, error) {
+	query := newFailureStatements(t.tables.Dialect, t.tables.Sharding != nil).list
+	log := outbox{schemaPrefix: t.tables.Schema, table: failureTable}
+
+	var saved failureRows
+	if err := t.read(ctx, log, query, []any{failureKeyPrefix + name}, saved.scan); err != nil {
+		return nil, nil, tables.WrapError("read the latest error of outbox "+name, err)
+	}
+	if len(saved) == 0 {
+		return nil, nil, nil
+	}
+	latest := &saved[0]
+
+	msg, err := t.Message(ctx, name, latest.Number, NoContent)
+	if err != nil {
+		return nil, nil, err
+	}
+	if msg == nil || msg.Number != latest.Number || msg.Stamp != latest.stamp {
+		return latest, nil, nil
+	}
+	return latest, msg, nil
+}
+
+// failureRows holds an outbox's saved failures, newest first. There's more than one only if
+// instances have saved at the same moment, and the next save replaces them all.
+type failureRows []Failure
+
+func (rows *failureRows) scan(row *sql.Rows) error {
+	var f Failure
+	var encoded []byte
+	err := row.Scan(&f.rowID, &encoded, &f.Error, tables.Timestamp{To: &f.LastSeen}, tables.Timestamp{To: &f.readAt})
+	if err != nil {
+		return err
+	}
+
+	// A row that can't be decoded matches no message, so it's ignored and eventually deleted.
+	var details failureDetails
+	_ = json.Unmarshal(encoded, &details)
+
+	f.Number = details.Number
+	f.stamp = details.Stamp
+	f.IsHung = details.IsHung
+	f.LastSeen = f.LastSeen.UTC()
+	f.Since = details.Since
+	if f.Since.IsZero() {
+		f.Since = f.LastSeen
+	}
+
+	*rows = append(*rows, f)
+	return nil
+}

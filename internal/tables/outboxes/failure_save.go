@@ -1,0 +1,170 @@
+package outboxes
+
+import (
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// ErrNoFailureTable means that a forwarder has nowhere to save failures. Its transaction is still
+// usable.
+var ErrNoFailureTable = errors.New("the table " + failureTable + " is missing, or the role may not use it")
+
+// Session runs statements in a forwarder's transaction. Their parameters are $1, $2 and so on.
+type Session interface {
+	Exec(ctx context.Context, statement string, args ...any) error
+	Query(ctx context.Context, query string, args ...any) (*sql.Rows, error)
+}
+
+// FailureWriter maintains an outbox's [Failure] on behalf of a forwarder, which has no store.
+type FailureWriter struct {
+	dialect    tables.Dialect
+	statements failureStatements
+	box        outbox
+}
+
+// NewFailureWriter returns a writer for an outbox. qualifiedTable is the table's name, prefixed with
+// its quoted schema.
+func NewFailureWriter(d tables.Dialect, qualifiedTable string, isSharded bool) FailureWriter {
+	nameStart := strings.LastIndexByte(qualifiedTable, '.') + 1
+	return FailureWriter{
+		dialect:    d,
+		statements: newFailureStatements(d, isSharded),
+		box:        outbox{schemaPrefix: qualifiedTable[:nameStart], table: qualifiedTable[nameStart:]},
+	}
+}
+
+// Update saves attempt, unless it's nil or the saved failure outranks it, and deletes a failure
+// whose message has left the outbox. It reports whether a failure is saved afterwards.
+func (w FailureWriter) Update(ctx context.Context, s Session, attempt *Attempt) (bool, error) {
+	log, err := w.findLog(ctx, s)
+	if err != nil {
+		return false, err
+	}
+
+	box := w.box
+	box.isInStoreSchema = box.schemaPrefix == log.schemaPrefix
+	key := failureKeyPrefix + box.name()
+
+	var saved failureRows
+	err = queryEach(ctx, s, log.render(w.statements.list), key, saved.scan)
+	if isMissing(err) || isDenied(err) {
+		return false, ErrNoFailureTable
+	}
+	if err != nil {
+		return false, err
+	}
+
+	current, err := w.currentFailure(ctx, s, saved)
+	if err != nil {
+		return false, err
+	}
+	details, err := w.detailsToSave(ctx, s, current, attempt)
+	if err != nil {
+		return false, err
+	}
+	if details == nil && current != nil {
+		return true, nil
+	}
+
+	// Roles have no UPDATE privilege on the audit log. The insert comes first because each statement
+	// commits separately on Vitess, where a reader could otherwise find no row.
+	if details != nil {
+		err := s.Exec(ctx, log.render(w.statements.insert), key, rand.Text(), string(details), attempt.Error)
+		if err != nil {
+			return false, err
+		}
+	}
+	for _, old := range saved {
+		if err := s.Exec(ctx, log.render(w.statements.delete), key, old.rowID); err != nil {
+			return false, err
+		}
+	}
+	return details != nil, nil
+}
+
+// findLog returns the audit log of the store in the outbox's schema. If that schema has no store, it
+// falls back to the connection's default schema, whose store lists the outbox too.
+func (w FailureWriter) findLog(ctx context.Context, s Session) (outbox, error) {
+	log := outbox{table: failureTable}
+
+	switch w.dialect.(type) {
+	case tables.PostgreSQL:
+		err := queryEach(ctx, s, findLogOnPostgreSQL, w.box.schemaPrefix, func(row *sql.Rows) error {
+			return row.Scan(&log.schemaPrefix)
+		})
+		if err == nil && log.schemaPrefix == "" {
+			err = ErrNoFailureTable
+		}
+		return log, err
+
+	case tables.MySQL:
+		database := tables.Unquote(strings.TrimSuffix(w.box.schemaPrefix, "."))
+		err := queryEach(ctx, s, findClaimsOnMySQL, database, func(*sql.Rows) error {
+			log.schemaPrefix = w.box.schemaPrefix
+			return nil
+		})
+		return log, err
+
+	default:
+		// On SQLite and Vitess, a store only lists the outboxes in its own schema.
+		log.schemaPrefix = w.box.schemaPrefix
+		return log, nil
+	}
+}
+
+// currentFailure returns the latest saved failure, or nil if its message isn't waiting anymore.
+func (w FailureWriter) currentFailure(ctx context.Context, s Session, saved failureRows) (*Failure, error) {
+	if len(saved) == 0 {
+		return nil, nil
+	}
+	latest := &saved[0]
+
+	stamp, err := w.readStamp(ctx, s, latest.Number)
+	if err != nil || !stamp.Valid || stamp.Int64 != latest.stamp {
+		return nil, err
+	}
+	return latest, nil
+}
+
+// detailsToSave returns attempt's encoded [failureDetails], or nil if it shouldn't be saved.
+func (w FailureWriter) detailsToSave(ctx context.Context, s Session, current *Failure, attempt *Attempt) ([]byte, error) {
+	if attempt == nil || current != nil && !current.yieldsTo(*attempt) {
+		return nil, nil
+	}
+
+	stamp, err := w.readStamp(ctx, s, attempt.Number)
+	if err != nil || !stamp.Valid {
+		return nil, err
+	}
+
+	details := failureDetails{Number: attempt.Number, Stamp: stamp.Int64, IsHung: attempt.IsHung}
+	if current != nil && current.Number == attempt.Number {
+		details.Since = current.Since
+	}
+	return json.Marshal(details)
+}
+
+// readStamp returns a message's stamp, or NULL if the message has left the outbox.
+func (w FailureWriter) readStamp(ctx context.Context, s Session, number int64) (sql.NullInt64, error) {
+	var stamp sql.NullInt64
+	err := queryEach(ctx, s, w.box.render(w.statements.stamp), number, func(row *sql.Rows) error {
+		return row.Scan(&stamp)
+	})
+	return stamp, err
+}
+
+func queryEach(ctx context.Context, s Session, query string, arg any, scan func(row *sql.Rows) error) error {
+	rows, err := s.Query(ctx, query, arg) //nolint:rowserrcheck // EachRow checks rows.Err.
+	if err != nil {
+		return err
+	}
+	defer func() { _ = rows.Close() }()
+
+	return tables.EachRow(scan)(rows)
+}

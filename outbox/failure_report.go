@@ -1,0 +1,228 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+)
+
+const (
+	// reportDelay lets the failures of many ordering keys share a save. It's short so that an
+	// operator who has discarded a message sees right away if the next one fails too.
+	reportDelay = 500 * time.Millisecond
+
+	// reportTimeout and reportBackoff keep a locked audit log from tying up a connection that the
+	// forwarder or a handler needs.
+	reportTimeout = 2 * time.Second
+	reportBackoff = 30 * time.Second
+
+	// leftoverDelay is when a new forwarder looks, once, for a failure that an earlier process has
+	// left behind. Such a failure isn't shown, but its error may contain personal data.
+	leftoverDelay = time.Minute
+)
+
+// failureReporter saves why a message can't be published, for the web UI and the CLI to show. It has
+// its own goroutine, so the forwarder never waits for it.
+type failureReporter struct {
+	outbox *Outbox
+	logger watermill.LoggerAdapter
+
+	// wakeups signals a failure that shouldn't wait for the next refresh.
+	wakeups chan struct{}
+
+	// hasLoggedError belongs to the reporter's goroutine.
+	hasLoggedError bool
+
+	mu sync.Mutex
+
+	// pending is the highest-ranking failure since the last update, or nil.
+	pending *outboxes.Attempt
+
+	// reportedOffset is the offset of the failure in the last update, or zero if it had none.
+	reportedOffset int64
+}
+
+func newFailureReporter(o *Outbox, logger watermill.LoggerAdapter) *failureReporter {
+	return &failureReporter{outbox: o, logger: logger, wakeups: make(chan struct{}, 1)}
+}
+
+// start saves failures in the background until ctx is canceled or stop is called. A saved failure
+// then stays in the table, so that the next forwarder knows when it began.
+func (r *failureReporter) start(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+
+	var running sync.WaitGroup
+	running.Go(func() { r.loop(ctx) })
+
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// note schedules err to be saved if it's a [messageError].
+func (r *failureReporter) note(err error) {
+	var msgErr messageError
+	if !errors.As(err, &msgErr) {
+		return
+	}
+	attempt := outboxes.Attempt{Number: msgErr.offset, IsHung: errors.Is(err, errPublisherHung)}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	// Even an outranked failure needs an update, since the reported message may have been discarded.
+	if attempt.Number != r.reportedOffset {
+		notify(r.wakeups)
+	}
+	if r.pending != nil && r.pending.Outranks(attempt) {
+		return
+	}
+
+	text := strings.ToValidUTF8(fault.Shorten(err).Error(), "?")
+	attempt.Error = strings.ReplaceAll(text, "\x00", "?")
+	r.pending = &attempt
+}
+
+// forget drops a failure that's over, which could otherwise outrank the next one.
+func (r *failureReporter) forget() {
+	r.takePending()
+}
+
+// loop updates the saved failure until its message is gone, and then sleeps until the next failure.
+func (r *failureReporter) loop(ctx context.Context) {
+	due := time.After(leftoverDelay)
+	isSaved := false
+
+	for {
+		select {
+		case <-r.wakeups:
+			wait.Sleep(ctx, reportDelay)
+		case <-due:
+		case <-ctx.Done():
+		}
+		if ctx.Err() != nil {
+			return
+		}
+
+		attempt := r.takePending()
+		if isSavedNow, err := r.update(ctx, attempt); err == nil {
+			isSaved = isSavedNow
+		} else if attempt != nil || isSaved {
+			r.logOnce(ctx, err)
+			wait.Sleep(ctx, reportBackoff)
+		}
+
+		due = nil
+		if attempt != nil || isSaved {
+			due = time.After(outboxes.RefreshInterval)
+		}
+	}
+}
+
+func (r *failureReporter) takePending() *outboxes.Attempt {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	select {
+	case <-r.wakeups:
+	default:
+	}
+
+	attempt := r.pending
+	r.pending = nil
+	r.reportedOffset = 0
+	if attempt != nil {
+		r.reportedOffset = attempt.Number
+	}
+	return attempt
+}
+
+// update runs [outboxes.FailureWriter.Update] in a transaction.
+func (r *failureReporter) update(ctx context.Context, attempt *outboxes.Attempt) (isSaved bool, err error) {
+	writer := r.outbox.failureWriter()
+
+	var updateErr error
+	err = r.outbox.transact(ctx, func(conn *sql.Conn) error {
+		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+		defer cancel()
+
+		isSaved, updateErr = writer.Update(ctx, failureSession{dialect: r.outbox.dialect, conn: conn}, attempt)
+		if errors.Is(updateErr, outboxes.ErrNoFailureTable) {
+			// Failing the transaction would discard a healthy connection.
+			return nil
+		}
+		return updateErr
+	})
+	if err != nil {
+		return false, err
+	}
+	return isSaved, updateErr
+}
+
+func (r *failureReporter) logOnce(ctx context.Context, err error) {
+	if r.hasLoggedError || ctx.Err() != nil {
+		return
+	}
+	r.hasLoggedError = true
+
+	r.logger.Info("idempotency: outbox can't save the broker's error for the web UI and CLI; forwarding isn't affected",
+		watermill.LogFields{"table": r.outbox.table, "failure": err})
+}
+
+func (o *Outbox) failureWriter() outboxes.FailureWriter {
+	var kind tables.Dialect = tables.PostgreSQL{}
+	isSharded := false
+
+	switch d := o.dialect.(type) {
+	case mySQL:
+		kind = tables.MySQL{}
+	case vitess:
+		kind = d.session
+		isSharded = d.isSharded
+	case *sqlite:
+		kind = tables.SQLite{}
+	}
+	return outboxes.NewFailureWriter(kind, o.table, isSharded)
+}
+
+// failureSession is an [outboxes.Session] that follows the rules for statements described at [mySQL]
+// and [sqlite].
+type failureSession struct {
+	dialect dialect
+	conn    *sql.Conn
+}
+
+func (s failureSession) Exec(ctx context.Context, statement string, args ...any) error {
+	var err error
+	switch d := s.dialect.(type) {
+	case mySQL, vitess:
+		_, err = s.conn.ExecContext(ctx, tables.Bind(statement, args...))
+	case *sqlite:
+		err = d.execWrite(ctx, s.conn, statement, args...)
+	default:
+		_, err = s.conn.ExecContext(ctx, statement, args...)
+	}
+	return err
+}
+
+func (s failureSession) Query(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+	switch s.dialect.(type) {
+	case mySQL, vitess:
+		return s.conn.QueryContext(ctx, tables.Bind(query, args...))
+	case *sqlite:
+		return s.conn.QueryContext(context.WithoutCancel(ctx), query, args...)
+	default:
+		return s.conn.QueryContext(ctx, query, args...)
+	}
+}
