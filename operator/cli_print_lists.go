@@ -36,8 +36,8 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 	if len(l.FinalFailures) == perPage {
 		fmt.Fprintln(p.out, "These are the latest final failures. To see them all, run: changes SUBSCRIBER")
 	}
-	if len(l.StuckOutboxes()) > 0 {
-		fmt.Fprintln(p.out, stuckOutboxText, "The command for that is discard-outbox.")
+	for _, box := range l.Outboxes {
+		p.printOutboxAdvice(box)
 	}
 	for _, warning := range l.DelayWarnings() {
 		fmt.Fprintln(p.out, warning)
@@ -50,6 +50,26 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 		fmt.Fprintf(p.out, "\nThese are the first %d of each. %s\n", perPage, truncationHint)
 	}
 	return err
+}
+
+func (p printer) printOutboxAdvice(box outbox) {
+	advice := box.Advice()
+	if advice == nil {
+		return
+	}
+
+	fmt.Fprintf(p.out, "\n%s: %s\n", display.Line(box.Name), advice.Problem)
+	if f := box.Failure; f != nil {
+		p.printField("last error", f.Error)
+		p.printField("message", fmt.Sprint("number ", f.Number))
+		p.printField("since", display.ExactTime(f.Since)+", "+display.Ago(f.Since))
+		p.printField("last seen", display.ExactTime(f.LastSeen)+", "+display.Ago(f.LastSeen))
+	}
+
+	p.printEscapedField("what to do", advice.Fix)
+	for _, command := range advice.Commands {
+		p.printEscapedField("", command)
+	}
 }
 
 func parkedGroupsTable(groups []parkedGroup) *textTable {

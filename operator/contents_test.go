@@ -93,7 +93,7 @@ func TestRepairsNeedTheRightUserAndOrigin(t *testing.T) {
 	require.NotContains(t, serve(t, plain, http.MethodGet, "?parked=1"), "do=correct")
 	require.Contains(t, serve(t, plain, http.MethodPost, "?do=correct&of=billing&id=1"), "operator.WithCorrections")
 	var changes int
-	require.NoError(t, s.Pool.QueryRow(t.Context(), "select count(*) from idempotency_change").Scan(&changes))
+	require.NoError(t, s.Pool.QueryRow(t.Context(), "select count(*) from idempotency_change where action <> 'outbox-failure'").Scan(&changes))
 	require.Zero(t, changes)
 }
 

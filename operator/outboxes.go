@@ -15,8 +15,9 @@ import (
 )
 
 const (
-	// outboxStuckAfter is how long a message may wait before its outbox needs attention. For a
-	// delayed message, it counts from the due time. The alerting rules use the same threshold.
+	// outboxStuckAfter is how long a message may wait before its outbox needs attention, whatever
+	// the cause. For a delayed message, it counts from the due time. The alerting rules use the same
+	// threshold.
 	outboxStuckAfter = 5 * time.Minute
 
 	// firstOutboxMessage selects an outbox's first message, whatever its number.
@@ -33,14 +34,23 @@ type outbox struct {
 
 	// HasOverdue is true if a delayed message should have gone out long ago.
 	HasOverdue bool `json:",omitempty"`
+
+	// These are set by [diagnoseOutboxes].
+	Cause               outboxCause    `json:",omitempty"`
+	Failure             *outboxFailure `json:",omitempty"`
+	isFailureUnreadable bool
+	wasJustUnblocked    bool
 }
 
 func (o outbox) needsAttention() bool {
 	return o.IsStuck() || o.HasOverdue
 }
 
-// IsStuck reports whether a message has been in the outbox itself for too long.
+// IsStuck reports whether the outbox itself is blocked, or a message has been in it for too long.
 func (o outbox) IsStuck() bool {
+	if o.Cause != causeUnknown && o.Cause != causeBacklog {
+		return true
+	}
 	return o.Messages > 0 && time.Since(o.Oldest) >= outboxStuckAfter
 }
 

@@ -19,10 +19,26 @@ const (
 	unfinishedText = "These subscribers of the topic have no claim for the event. " +
 		"It may be waiting or running there, or be older than their retention."
 
-	stuckOutboxText = "An outbox has messages that are not being published. " +
-		"If the broker is down or no instance has started its outbox.Publisher, repair that, and they follow. " +
-		"If the log says that the broker refuses the first message, raise the broker's limit. " +
-		"Discard that message only if nobody needs it."
+	failingOutboxFix = "Fix what the error reports, for example by creating a missing queue or topic again. " +
+		"The outbox keeps retrying, so this message and those behind it will then go out. " +
+		"Only if nobody needs them, discard this message or all of the topic's messages:"
+
+	hungOutboxFix = "Check that the broker is reachable and isn't blocking publishers, " +
+		"as RabbitMQ does when it's low on memory or disk space. If the broker is healthy, restart the service."
+
+	corruptOutboxFix = "Repair its row in the table. If you can't, discard it so that the messages behind it go out:"
+
+	stoppedOutboxFix = "Check that the service is running and calls Start on this outbox's Publisher. " +
+		`If it does, search its log for "outbox cannot", since an instance can't report errors here ` +
+		"if it runs an older version or can't write to idempotency_change."
+
+	unknownOutboxFix = `Search the service's log for "outbox cannot". ` +
+		"If there's no such line, check that the service is running and calls Start on this outbox's Publisher."
+
+	unreadableFailureFix = "To see errors here, check that the table idempotency_change exists, " +
+		"isn't locked, and can be read by this database role."
+
+	backlogFix = "If the backlog doesn't shrink, set outbox.WithKey to publish messages concurrently."
 
 	overdueText = "Delayed messages are overdue. If their outbox is stuck too, repair that first, and they follow. " +
 		"If the row number keeps changing, they are going out, but many fell due at once. " +

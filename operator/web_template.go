@@ -76,7 +76,6 @@ func parsePage(files assets, formatPayload func(limit int, payload []byte) strin
 		"conflict":      parkedConflictAdvice,
 		"omittedErrors": omittedErrors,
 		"quietCauses":   quietCauses,
-		"stuckOutbox":   func() string { return stuckOutboxText },
 		"unfinished":    func() string { return unfinishedText },
 
 		// Long lists.

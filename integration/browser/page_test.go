@@ -164,6 +164,7 @@ func TestRepairsInBrowser(t *testing.T) {
 	site.BlockOutbox(t, hostile)
 	b.open(site.URL)
 	requireText("1 message, the oldest 1 hour ago")
+	requireText("no queue for " + hostile)
 	b.click(hostile)
 	requireText("payload " + hostile)
 	b.click("Discard")

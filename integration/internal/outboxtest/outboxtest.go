@@ -56,6 +56,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"PollsWithoutAutocommit":       testPollsWithoutAutocommit,
 	})
 	runOnSQLite(t, drivers.Only("SQLite"))
+	runStuck(t, drivers)
 	runDelays(t, drivers)
 	runDelayStatements(t, drivers)
 }

@@ -45,6 +45,8 @@ func blockedOutbox(t *testing.T, d dbtest.Driver) {
 	s.Exec(t, "update idempotency_outbox set created_at = "+earlier)
 	s.requireShown("", "1 thing needs you", "2 hours ago", "large", "labels")
 	s.requireShown("1", "not being published")
+	// Each overview would otherwise spend two seconds watching the old messages.
+	s.Exec(t, "update idempotency_outbox set created_at = '2100-01-01 00:00:00'")
 	require.Contains(t, s.run("outbox", "idempotency_outbox"), "secret")
 	require.NotContains(t, s.run("outbox", "idempotency_outbox", "--no-payloads"), "secret")
 	first := func() string { return regexp.MustCompile(`number (\d+)`).FindStringSubmatch(s.run("status"))[1] }
@@ -57,5 +59,5 @@ func blockedOutbox(t *testing.T, d dbtest.Driver) {
 		require.ErrorContains(t, dbtest.ErrorOf(s.try("", "discard-outbox", "--yes", wrong[0], wrong[1])), "nothing to change")
 	}
 	require.Contains(t, s.run("discard-outbox", "idempotency_outbox", first()), "small")
-	require.Contains(t, s.run("status"), "Nothing here needs you")
+	require.Regexp(t, "(?s)Nothing here needs you.*idempotency_outbox +0 messages", s.run("status"))
 }

@@ -96,6 +96,7 @@ func (s *Site) Exec(t *testing.T, statement string) {
 }
 
 // BlockOutbox leaves a message in an outbox since an hour ago, as number 1. Its topic, UUID and payload are the text.
+// The broker has been rejecting it for half an hour, with an error that ends with the text.
 func (s *Site) BlockOutbox(t *testing.T, text string) {
 	t.Helper()
 	db := stdlib.OpenDBFromPool(s.Pool)
@@ -103,6 +104,13 @@ func (s *Site) BlockOutbox(t *testing.T, text string) {
 	envelope, err := json.Marshal(outboxes.Envelope{Topic: text, UUID: text, Payload: []byte("payload " + text)})
 	require.NoError(t, err)
 	_, err = s.Pool.Exec(t.Context(), `insert into idempotency_outbox values (1, '', timezone('UTC', now()) - interval '1 hour', $1, '{}', pg_current_xact_id())`, envelope)
+	require.NoError(t, err)
+
+	// This row is spelled out because it's a storage format.
+	_, err = s.Pool.Exec(t.Context(), `insert into idempotency_change (event_id, id, subscriber_id, changed_at, changed_by, action, position)
+		select 'idempotency: outbox idempotency_outbox', 'A', '', now(),
+			json_build_object('number', 1, 'stamp', `+outboxes.PostgreSQLStamp+`, 'since', now() - interval '30 minutes'), 'outbox-failure', $1
+		from idempotency_outbox on conflict do nothing`, "no queue for "+text)
 	require.NoError(t, err)
 }
 

@@ -1,0 +1,181 @@
+package operator
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"sync"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+// diagnoseAfter is how long a message may wait before the overview looks for the cause. Failovers
+// and broker restarts are normally over by then.
+const diagnoseAfter = time.Minute
+
+// diagnoseTimeout allows for the time spent watching an outbox.
+const diagnoseTimeout = 2 * sectionTimeout
+
+// outboxCause says why an outbox's messages are waiting. Its values are part of status --json.
+type outboxCause string
+
+const (
+	causeUnknown outboxCause = ""
+
+	// causeFailing covers both a rejected message and a broker outage, since only the error's text
+	// tells them apart.
+	causeFailing outboxCause = "failing"
+
+	causeHung    outboxCause = "hung"
+	causeCorrupt outboxCause = "corrupt"
+
+	// causeStopped means that no message is leaving, and that no forwarder is known to be failing.
+	causeStopped outboxCause = "stopped"
+
+	// causeBacklog means that old messages are leaving.
+	causeBacklog outboxCause = "backlog"
+)
+
+// outboxFailure is the latest error for a message that's still in its outbox.
+type outboxFailure struct {
+	outboxes.Failure
+
+	// Topic is empty if the message is corrupt.
+	Topic string
+}
+
+// diagnoseOutboxes finds the cause for each outbox that has an old message. An error only leaves the
+// cause unknown, so that it doesn't change the exit code of the status command.
+func diagnoseOutboxes(ctx context.Context, boxes []outbox) {
+	cutoff := time.Now().Add(-diagnoseAfter)
+
+	// Watching an outbox can take two seconds, so they're all watched at once.
+	var wg sync.WaitGroup
+	for i, box := range boxes {
+		if box.First == nil || !box.Oldest.Before(cutoff) {
+			continue
+		}
+
+		wg.Go(func() {
+			diagnosed, err := queryWithTimeout(ctx, diagnoseTimeout, func(ctx context.Context) (outbox, error) {
+				return box.withCause(ctx, cutoff)
+			})
+			if err == nil {
+				boxes[i] = diagnosed
+			}
+		})
+	}
+	wg.Wait()
+}
+
+func (o outbox) withCause(ctx context.Context, cutoff time.Time) (outbox, error) {
+	if failing := o.withFailure(ctx); failing.Failure != nil && failing.Failure.IsOngoing() {
+		return failing, nil
+	}
+
+	isMoving, err := o.First.db.Outboxes.IsMoving(ctx, o.First.table, cutoff)
+	if err != nil {
+		return outbox{}, err
+	}
+	if isMoving {
+		o.Cause = causeBacklog
+		return o, nil
+	}
+
+	// Right after a restart or a discard, the failure may have been saved in the meantime.
+	return o.withFailure(ctx), nil
+}
+
+// withFailure adds the saved failure, and the cause that follows if the outbox isn't moving.
+func (o outbox) withFailure(ctx context.Context) outbox {
+	saved, msg, err := o.First.db.Outboxes.Failure(ctx, o.First.table)
+	o.isFailureUnreadable = err != nil
+	o.wasJustUnblocked = saved != nil && msg == nil && !saved.IsStale()
+	if msg != nil {
+		o.Failure = &outboxFailure{Failure: *saved, Topic: msg.Topic}
+	}
+
+	switch {
+	case msg == nil, saved.IsStale():
+		o.Cause = causeStopped
+	case saved.IsHung:
+		o.Cause = causeHung
+	case msg.Topic == "":
+		o.Cause = causeCorrupt
+	default:
+		o.Cause = causeFailing
+	}
+	return o
+}
+
+// outboxAdvice explains an outbox's cause in the CLI and the web UI. Its texts are already escaped.
+type outboxAdvice struct {
+	Problem string
+	Fix     string
+
+	// Commands are the last resort, which the end of Fix introduces.
+	Commands []string
+}
+
+// Advice returns nil if there's nothing to explain.
+func (o outbox) Advice() *outboxAdvice {
+	switch {
+	case o.Cause == causeFailing:
+		return &outboxAdvice{
+			Problem: "The broker isn't accepting a message for topic " + display.Line(o.Failure.Topic) + ".",
+			Fix:     failingOutboxFix,
+			Commands: []string{
+				o.discardCommand(o.Failure.Number),
+				o.discardCommand("--topic " + argumentOr(o.Failure.Topic, "TOPIC")),
+			},
+		}
+	case o.Cause == causeHung:
+		return &outboxAdvice{
+			Problem: "The broker hasn't responded to a message for topic " + display.Line(o.Failure.Topic) + ".",
+			Fix:     hungOutboxFix,
+		}
+	case o.Cause == causeCorrupt:
+		return &outboxAdvice{
+			Problem:  "A stored message is corrupt, so it can't be published.",
+			Fix:      corruptOutboxFix,
+			Commands: []string{o.discardCommand(o.Failure.Number)},
+		}
+	case o.Cause == causeStopped && o.isFailureUnreadable:
+		return &outboxAdvice{
+			Problem: "Messages are not being published, and the broker's latest error, if any, can't be read.",
+			Fix:     unknownOutboxFix + " " + unreadableFailureFix,
+		}
+	case o.Cause == causeStopped && o.wasJustUnblocked:
+		return &outboxAdvice{
+			Problem: "The message that was failing is gone, but the others are not being published yet.",
+			Fix:     "Check again in a few seconds.",
+		}
+	case o.Cause == causeStopped:
+		return &outboxAdvice{
+			Problem: "Messages are not being published, and no instance has reported a broker error in the last minute.",
+			Fix:     stoppedOutboxFix,
+		}
+	case o.Cause == causeBacklog:
+		return &outboxAdvice{Problem: "Messages are going out, but there is a backlog.", Fix: backlogFix}
+	case o.IsStuck():
+		return &outboxAdvice{Problem: "Messages are late, and the cause couldn't be checked.", Fix: unknownOutboxFix}
+	default:
+		return nil
+	}
+}
+
+func (o outbox) discardCommand(selection any) string {
+	return fmt.Sprintf("idempotency %s %s %v", discardOutboxName, argumentOr(o.Name, "OUTBOX"), selection)
+}
+
+var plainArgument = regexp.MustCompile(`^\w[\w.:/-]{0,254}$`)
+
+// argumentOr returns text if it's safe to paste into any shell, and placeholder otherwise.
+func argumentOr(text, placeholder string) string {
+	if plainArgument.MatchString(text) {
+		return text
+	}
+	return placeholder
+}

@@ -1,0 +1,110 @@
+package operator_test
+
+import (
+	"html"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/operatortest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/operator"
+)
+
+// withBlockedOutbox runs a test in simulated time, on a store whose only problem is a message that
+// was stored two minutes ago.
+func withBlockedOutbox(t *testing.T, topic string, test func(t *testing.T, s *site)) {
+	t.Helper()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := &site{Site: operatortest.NewStore(t)}
+		s.Exec(t, "delete from idempotency_produced_message; delete from idempotency_call")
+		s.BlockOutbox(t, topic)
+		s.Exec(t, "update idempotency_outbox set created_at = '"+time.Now().UTC().Add(-2*time.Minute).Format(time.DateTime)+"'")
+		test(t, s)
+	})
+}
+
+func TestOutboxAdviceFitsTheCause(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct{ change, want, unwanted string }{
+		"rejected": {
+			"select 1",
+			"topic labels.*no queue for labels.*minutes ago.*missing queue.*" +
+				"discard-outbox idempotency_outbox 1.*discard-outbox idempotency_outbox --topic labels",
+			"calls Start",
+		},
+		"hung": {
+			`update idempotency_change set changed_by = changed_by::jsonb || '{"hung": true}'`,
+			"hasn't responded.*topic labels.*reachable", "discard-outbox",
+		},
+		"not forwarded": {"delete from idempotency_change", "no instance has reported.*calls Start.*older version", "discard-outbox"},
+		"stopped after an error": {
+			"update idempotency_change set changed_at = now() - interval '61 seconds'",
+			"no instance has reported.*no queue for labels.*calls Start", "discard-outbox",
+		},
+		"number reused":  {"update idempotency_outbox set uuid = 'another'", "is gone.*Check again", "no queue"},
+		"damaged record": {"update idempotency_change set changed_by = 'x'", "not being published", "no queue"},
+		"not migrated":   {"drop table idempotency_change", "can't be read.*outbox cannot", "no instance has"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			withBlockedOutbox(t, "labels", func(t *testing.T, s *site) {
+				s.Exec(t, test.change)
+
+				page := serve(t, operator.WithoutPayloads(operator.Handler(s.Store, nil)), http.MethodGet, "")
+
+				for _, text := range []string{s.run(t, "status", "--no-payloads"), html.UnescapeString(page)} {
+					require.Regexp(t, "(?s)1 thing needs you.*"+test.want, text)
+					require.NotContains(t, text, test.unwanted)
+					require.NotContains(t, text, "payload labels")
+				}
+			})
+		})
+	}
+}
+
+func TestBriefOutboxFailureNeedsNoAttention(t *testing.T) {
+	t.Parallel()
+	withBlockedOutbox(t, "labels", func(t *testing.T, s *site) {
+		s.Exec(t, "update idempotency_outbox set created_at = created_at + interval '90 seconds'")
+
+		require.Contains(t, s.run(t, "status"), "Nothing here needs you")
+	})
+}
+
+// A message leaves while the status command watches, after the first one has failed just once.
+func TestOnlyOldMessagesShowThatAnOutboxMoves(t *testing.T) {
+	t.Parallel()
+	for storedAt, want := range map[string]string{
+		"created_at":                        "(?s)^Nothing here needs you.*there is a backlog",
+		"created_at - interval '1 hour'":    "(?s)^1 thing needs you.*there is a backlog",
+		"created_at + interval '2 minutes'": "(?s)^1 thing needs you.*isn't accepting",
+	} {
+		withBlockedOutbox(t, "labels", func(t *testing.T, s *site) {
+			s.Exec(t, "update idempotency_change set changed_by = changed_by::jsonb - 'since'")
+			s.Exec(t, "insert into idempotency_outbox select 2, '', "+storedAt+", payload, metadata, transaction_id from idempotency_outbox")
+			time.AfterFunc(1100*time.Millisecond, func() { s.Exec(t, `delete from idempotency_outbox where "offset" = 2`) })
+
+			require.Regexp(t, want, s.run(t, "status"))
+		})
+	}
+}
+
+func TestOutboxErrorIsShownAsText(t *testing.T) {
+	t.Parallel()
+	withBlockedOutbox(t, "<img src=x>$(id)\x1b[2J\u202e\nNothing here", func(t *testing.T, s *site) {
+		status := s.run(t, "status")
+		page := serve(t, operator.Handler(s.Store, nil), http.MethodGet, "")
+
+		for _, text := range []string{status, s.run(t, "status", "--json"), page} {
+			require.Contains(t, text, "no queue for ")
+			require.False(t, strings.ContainsAny(text, "\x1b\u202e"), text)
+		}
+		require.NotContains(t, page, "<img src")
+		require.NotContains(t, status, "\nNothing here")
+		require.Contains(t, status, "--topic TOPIC")
+	})
+}
