@@ -201,13 +201,13 @@ func vitessOutbox(t *testing.T, keyspace string) (db *sql.DB, table string, opti
 		return err
 	}
 	defer undo("drop table if exists %s, %[1]s_lease")
-	if keyspace != "sharded" {
+	if keyspace == "plain" || keyspace == "other" {
 		require.ErrorContains(t, open(), "run Migrate")
 		return db, table, option
 	}
 
 	require.ErrorContains(t, migrate(), "VSchema")
-	dbtest.ExecuteAll(t, db, "alter vschema on "+table+" add vindex xxhash(shard_key)", "alter vschema on "+table+"_lease add vindex xxhash(id)")
+	dbtest.ExecuteAll(t, db, "alter vschema on "+table+" add vindex xxhash(shard_key) using xxhash", "alter vschema on "+table+"_lease add vindex xxhash(id)")
 	retry(migrate)
 	require.ErrorContains(t, open(), "a sequence")
 	dbtest.ExecuteAll(t, openOutboxKeyspace(t, "other", 1),
