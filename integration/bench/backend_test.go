@@ -1,9 +1,11 @@
 package bench
 
 import (
+	"bytes"
 	"context"
 	"database/sql"
 	"net"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -38,6 +40,9 @@ type backend struct {
 	pool  *sql.DB
 	trips atomic.Int64
 	admin *sql.DB
+
+	// batches counts the statements that delete forwarded messages.
+	batches atomic.Int64
 
 	// execJoined runs a statement through store.DB(), and transact uses the same driver directly.
 	execJoined func(ctx context.Context, query string, args ...any) error
@@ -146,6 +151,7 @@ func createPostgreSQLBackend(b *testing.B) (*backend, *pgxpool.Config) {
 
 	config.ConnConfig.RuntimeParams["application_name"] = schema
 	config.ConnConfig.DialFunc = db.dial
+	config.ConnConfig.Tracer = db
 	return db, config
 }
 
@@ -217,19 +223,40 @@ func (db *backend) dial(ctx context.Context, network, address string) (net.Conn,
 	if err != nil {
 		return nil, err
 	}
-	return countedConn{TCPConn: conn.(*net.TCPConn), writes: &db.trips}, nil
+	return countedConn{TCPConn: conn.(*net.TCPConn), db: db}, nil
 }
+
+func (db *backend) countBatch(statement string) {
+	if strings.HasPrefix(statement, "delete") && strings.Contains(statement, "idempotency_outbox ") {
+		db.batches.Add(1)
+	}
+}
+
+// TraceQueryStart implements [pgx.QueryTracer].
+func (db *backend) TraceQueryStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
+	db.countBatch(data.SQL)
+	return ctx
+}
+
+// TraceQueryEnd implements [pgx.QueryTracer].
+func (*backend) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
 
 // countedConn counts each write as a round trip. It exposes the socket, so that the drivers and the
 // library check it as they would in production.
 type countedConn struct {
 	*net.TCPConn
 
-	writes *atomic.Int64
+	db *backend
 }
 
 func (c countedConn) Write(data []byte) (int, error) {
-	c.writes.Add(1)
+	c.db.trips.Add(1)
+
+	// MySQL's driver has no tracer, but sends a query as text after a header and the command byte 3.
+	const headerSize = 4
+	if len(data) > headerSize && bytes.HasPrefix(data[headerSize:], []byte("\x03delete")) {
+		c.db.countBatch(string(data[headerSize+1:]))
+	}
 	return c.TCPConn.Write(data)
 }
 

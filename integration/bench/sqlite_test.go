@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"path/filepath"
-	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -25,14 +24,15 @@ func openSQLiteBackend(b *testing.B) *backend {
 	require.NoError(b, err)
 	b.Cleanup(func() { require.NoError(b, admin.Close()) })
 
-	db := &backend{admin: admin}
-	db.useSQLStore(b, sql.OpenDB(sqliteConnector{source: source, statements: &db.trips}), sqlstore.SQLite())
+	noServer := backendSQL{sessions: "select 0 where false", walPosition: "select 0"}
+	db := &backend{sql: noServer, admin: admin}
+	db.useSQLStore(b, sql.OpenDB(sqliteConnector{source: source, db: db}), sqlstore.SQLite())
 	return db
 }
 
 type sqliteConnector struct {
-	source     string
-	statements *atomic.Int64
+	source string
+	db     *backend
 }
 
 func (sqliteConnector) Driver() driver.Driver {
@@ -44,7 +44,7 @@ func (c sqliteConnector) Connect(context.Context) (driver.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return countedSQLite{sqliteConn: conn.(sqliteConn), statements: c.statements}, nil
+	return countedSQLite{sqliteConn: conn.(sqliteConn), db: c.db}, nil
 }
 
 type sqliteConn interface {
@@ -59,15 +59,16 @@ type sqliteConn interface {
 type countedSQLite struct {
 	sqliteConn
 
-	statements *atomic.Int64
+	db *backend
 }
 
 func (c countedSQLite) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
-	c.statements.Add(1)
+	c.db.trips.Add(1)
+	c.db.countBatch(query)
 	return c.sqliteConn.ExecContext(ctx, query, args)
 }
 
 func (c countedSQLite) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
-	c.statements.Add(1)
+	c.db.trips.Add(1)
 	return c.sqliteConn.QueryContext(ctx, query, args)
 }
