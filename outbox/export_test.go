@@ -5,6 +5,7 @@ import "context"
 // These times let tests act at the same moment as a forwarder, or wait until it logs.
 const (
 	PollInterval = pollInterval
+	PassInterval = passInterval
 	LogAfter     = logAfter
 )
 

@@ -76,7 +76,7 @@ type forwarder struct {
 	outbox *Outbox
 	broker message.Publisher
 	logger watermill.LoggerAdapter
-	waker  *commitWaker
+	pacer  *pacer
 
 	// brokerDelays is what broker does with a delay.
 	brokerDelays delays.Support
@@ -94,6 +94,9 @@ type forwarder struct {
 	// drainOffset is the offset of the last message that Shutdown is waiting for. If it's zero, the
 	// forwarder runs until its context is canceled.
 	drainOffset int64
+
+	// published lists the messages that the broker has accepted but that haven't been deleted yet.
+	published []rowID
 
 	// tableState is the result of the latest poll.
 	tableState tableState
@@ -131,7 +134,7 @@ func newForwarder(
 		outbox:            o,
 		broker:            broker,
 		logger:            logger,
-		waker:             newCommitWaker(),
+		pacer:             newPacer(),
 		brokerDelays:      delays.SupportOf(broker),
 		brokerReadsDelays: compat.ReadsDelays(broker),
 		databaseFailures:  failureTracker{log: log, text: databaseFailureText},
@@ -186,6 +189,24 @@ func (f *forwarder) peek(ctx context.Context) {
 	default:
 		f.tableState = tableEmpty
 	}
+}
+
+// deletePublishedThen deletes the published messages and then calls fn, all in one transaction.
+func (f *forwarder) deletePublishedThen(ctx context.Context, fn func(conn *sql.Conn) error) error {
+	err := f.outbox.transact(ctx, func(conn *sql.Conn) error {
+		if len(f.published) > 0 {
+			if err := f.outbox.dialect.delete(ctx, conn, f.published); err != nil {
+				return err
+			}
+		}
+		return fn(conn)
+	})
+	if err != nil {
+		return err
+	}
+
+	f.published = nil
+	return nil
 }
 
 // recordFirstOffset records the offset of the table's first message, which is NULL if the table is

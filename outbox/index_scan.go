@@ -16,7 +16,7 @@ const (
 	maxScanDelay = time.Second
 )
 
-// tableScan is the state of one pass over the table, which adds new messages to the [index] and
+// tableScan is the state of one walk through the table, which adds new messages to the [index] and
 // removes deleted ones. A scan advances by at most one step per poll.
 //
 // Transactions don't commit in offset order, so a new message can appear anywhere, and every scan
@@ -28,11 +28,13 @@ type tableScan struct {
 	after int64
 	last  int64
 
-	// startAt is when the scan started or, before its first step, when it's due.
+	// startAt is when the scan started or, before its first step, the earliest time it may.
 	startAt time.Time
 
-	// added counts the messages that the scan has added to the index.
+	// added counts the messages that the scan has added to the index, and known counts those that
+	// were already there.
 	added int
+	known int
 
 	// skipsNew is set when the index is full. It stays set for the rest of the scan, or a later
 	// message could overtake one that was skipped.
@@ -51,17 +53,18 @@ type scanStep struct {
 	newMessages  []storedMessage
 }
 
-// needsScanStep reports whether the index is short of work, and a scan is due or in progress.
+// needsScanStep reports whether the index is short of work, and a scan is in progress.
 func (idx *index) needsScanStep() bool {
-	return idx.needsReadyQueues() && !time.Now().Before(idx.scan.startAt)
+	return idx.needsReadyQueues() && idx.scan.hasStarted()
 }
 
-// pollDelay returns how long the next poll can wait without holding up a scan.
-func (idx *index) pollDelay() time.Duration {
-	if !idx.needsReadyQueues() {
-		return pollInterval
+// timeToNextScan returns the time until a new scan may start. While that's unknown, it returns
+// maxScanDelay.
+func (idx *index) timeToNextScan() time.Duration {
+	if idx.scan.hasStarted() || !idx.needsReadyQueues() {
+		return maxScanDelay
 	}
-	return min(time.Until(idx.scan.startAt), pollInterval)
+	return time.Until(idx.scan.startAt)
 }
 
 // readStep reads the next step of the scan, without changing the index.
@@ -146,6 +149,7 @@ func (idx *index) applyStep(step *scanStep, hashKey func(storedMessage) uint64) 
 
 	idx.scan = step.scan
 	idx.scan.added += len(step.newMessages)
+	idx.scan.known += len(step.knownOffsets)
 	if idx.scan.isAtEnd() {
 		idx.finishScan()
 	}
@@ -159,16 +163,7 @@ func (idx *index) finishScan() {
 	idx.indexed = idx.scanned
 	idx.scanned = offsetSet{}
 
-	if idx.scan.added > 0 {
-		idx.scan = tableScan{startAt: nextPassAt(idx.scan.startAt, idx.scan.added)}
-		return
-	}
-
-	// After a scan that found nothing new, wait about as long as it took, to limit the load on the
-	// database.
-	elapsed := time.Since(idx.scan.startAt)
-	delay := min(max(elapsed, pollInterval), maxScanDelay)
-	idx.scan = tableScan{startAt: time.Now().Add(delay)}
+	idx.scan = tableScan{startAt: idx.scan.nextStart()}
 }
 
 // removeUnscanned removes the messages that the scan didn't see from their queues. Either another
@@ -189,12 +184,15 @@ func (idx *index) removeUnscanned() {
 	}
 }
 
-// skipScanDelay makes the next scan due now. It keeps any delay longer than pollInterval, which
-// means that the last scan was expensive.
-func (idx *index) skipScanDelay() {
-	if !idx.scan.hasStarted() && time.Until(idx.scan.startAt) <= pollInterval {
-		idx.scan.startAt = time.Time{}
+// nextStart returns the earliest time for the scan that follows this one. Every scan lists a blocked
+// key's whole backlog again, so the larger that is, the fewer scans the database can afford.
+func (s tableScan) nextStart() time.Time {
+	if elapsed := time.Since(s.startAt); s.added == 0 && elapsed > pollInterval {
+		return time.Now().Add(min(elapsed, maxScanDelay))
 	}
+
+	knownPages := s.known / pageSize
+	return s.startAt.Add(min(time.Duration(knownPages)*passInterval, pollInterval))
 }
 
 func (s tableScan) hasStarted() bool {

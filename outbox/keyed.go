@@ -45,9 +45,6 @@ type keyedForwarder struct {
 	// runEnded wakes the main loop when a run ends.
 	runEnded chan struct{}
 
-	// published lists the messages that the broker has accepted but that haven't been deleted yet.
-	published []rowID
-
 	// owner identifies this instance in the lease. It's negative so that it can't collide with the
 	// offsets that sequential forwarders store in the same field.
 	owner int64
@@ -93,12 +90,7 @@ func (f *keyedForwarder) loop(ctx context.Context) {
 			continue
 		}
 
-		hadWakeup := f.waker.clearPending()
-		if hadWakeup {
-			f.index.skipScanDelay()
-		}
-
-		delay, err := f.pollAndStartRuns(ctx, graceCtx)
+		needsPoll, err := f.pollAndStartRuns(ctx, graceCtx)
 		if err != nil {
 			f.recordPollFailure(err)
 			wait.Sleep(ctx, retryInterval)
@@ -109,7 +101,9 @@ func (f *keyedForwarder) loop(ctx context.Context) {
 		if f.isDrained() {
 			break
 		}
-		f.waitForNextPoll(ctx, delay)
+		if !needsPoll {
+			f.waitForNextPoll(ctx)
+		}
 	}
 
 	// Leave enough of the grace period to delete what the last runs publish.
@@ -119,32 +113,48 @@ func (f *keyedForwarder) loop(ctx context.Context) {
 }
 
 // pollAndStartRuns polls the table and, if this instance has the lease, starts new runs and indexes
-// new messages. It returns the delay before the next poll.
+// new messages. It reports whether there's work for another poll right away.
 // Messages that are in flight when ctx is canceled may continue until graceCtx is canceled too.
-func (f *keyedForwarder) pollAndStartRuns(ctx, graceCtx context.Context) (time.Duration, error) {
+func (f *keyedForwarder) pollAndStartRuns(ctx, graceCtx context.Context) (bool, error) {
 	pollCtx, cancel := withPollGrace(ctx)
 	defer cancel()
 
-	result, err := f.poll(pollCtx)
+	// A pass starts a scan. Other polls only work on what earlier passes have found.
+	isPass := f.timeToNextPass() <= 0
+	if isPass {
+		f.pacer.beginPass()
+	}
+	result, err := f.poll(pollCtx, isPass)
 	if err != nil {
-		return 0, err
+		return false, err
+	}
+
+	step := result.scanStep
+	if isPass {
+		f.pacer.endPass(step != nil && len(step.newMessages) > 0)
 	}
 	if !result.hasLease {
-		return f.standBy(), nil
+		f.standBy()
+		return false, nil
 	}
 
 	f.recordLease()
 	f.startRuns(ctx, graceCtx, result.runs)
 	f.checkBrokerHealth()
 
-	if step := result.scanStep; step != nil {
+	if step != nil {
+		readAt := time.Now()
 		f.index.applyStep(step, f.hashOrderingKey)
-		if len(step.newMessages) > 0 {
-			// It takes another poll to start the runs for these messages.
-			return 0, nil
+
+		// The scan has loaded the new messages, which saves a poll. But if the user's key function was
+		// slow, an operator may have discarded some of them since.
+		runs := f.planRuns()
+		if time.Since(readAt) >= passInterval || !setMessages(runs, step.newMessages) {
+			return true, nil
 		}
+		f.startRuns(ctx, graceCtx, runs)
 	}
-	return f.index.pollDelay(), nil
+	return f.index.needsScanStep(), nil
 }
 
 // hashOrderingKey returns the hash of a message's ordering key. It returns unknownKeyHash if the
@@ -179,34 +189,43 @@ func (f *keyedForwarder) logKeyPanic(msg *message.Message, recovered any) {
 	f.logger.Error(text, err, watermill.LogFields{"table": f.outbox.table})
 }
 
-// waitForNextPoll sleeps for delay, or until finished runs need a poll or a handler commits a
-// message. It ignores commits while this instance is waiting for the lease or its publisher is
-// failing, since it couldn't act on them.
-func (f *keyedForwarder) waitForNextPoll(ctx context.Context, delay time.Duration) {
-	var wakeups <-chan struct{}
-	isWaitingForLease := f.tableState != tableEmpty && !f.hasLease()
-	if !isWaitingForLease && !f.publisherSeemsBroken() {
-		wakeups = f.waker.wakeups
+// waitForNextPoll waits until a pass is due or another run can start. It returns after pollInterval
+// in any case, to renew the lease and retry failed messages.
+func (f *keyedForwarder) waitForNextPoll(ctx context.Context) {
+	interval := pollInterval
+	if f.publisherSeemsBroken() && !f.hasLease() {
+		// Healthy instances poll more often than this, so one of them will get the next lease.
+		interval = retryInterval
 	}
+	pollAt := time.Now().Add(interval)
 
-	// A run that has already been collected may have left its signal behind.
-	var runEnded <-chan struct{}
-	if len(f.runs) > 0 {
-		runEnded = f.runEnded
-	}
-
-	due := time.After(delay)
 	for {
+		// An instance whose publisher is failing has no use for new messages.
+		delay := time.Until(pollAt)
+		if !f.publisherSeemsBroken() {
+			delay = min(delay, f.timeToNextPass())
+		}
+
+		// A run that has already been collected may have left its signal behind.
+		var runEnded <-chan struct{}
+		if len(f.runs) > 0 {
+			runEnded = f.runEnded
+		}
+
 		select {
 		case <-runEnded:
 			f.collectRuns()
-			if f.runsNeedPoll() {
+
+			// Waiting for the last run lets one poll delete the messages of all of them.
+			wasLastRun := len(f.runs) == 0
+			if len(f.index.ready) > 0 || wasLastRun && f.isDraining() {
 				return
 			}
-		case <-wakeups:
-			f.index.skipScanDelay()
-			return
-		case <-due:
+			if wasLastRun {
+				f.pacer.followUp()
+			}
+		case <-f.pacer.wakeups:
+		case <-time.After(delay):
 			return
 		case <-ctx.Done():
 			return
@@ -214,8 +233,7 @@ func (f *keyedForwarder) waitForNextPoll(ctx context.Context, delay time.Duratio
 	}
 }
 
-// runsNeedPoll reports whether to poll right after a run has ended. Unless another run could start,
-// it's cheaper to wait for the remaining ones and delete all their messages together.
-func (f *keyedForwarder) runsNeedPoll() bool {
-	return len(f.index.ready) > 0 || len(f.runs) == 0
+// timeToNextPass returns the time until both the pacer and the index are ready for a new scan.
+func (f *keyedForwarder) timeToNextPass() time.Duration {
+	return max(time.Until(f.pacer.nextPassAt()), f.index.timeToNextScan())
 }

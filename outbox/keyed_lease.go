@@ -45,14 +45,9 @@ func (f *keyedForwarder) recordLease() {
 	f.hasPublished.Store(false)
 }
 
-// standBy handles a poll that didn't get the lease, and returns the delay before the next one. The
-// index is expensive to build, so it's kept for the next lease unless the table is empty.
-func (f *keyedForwarder) standBy() time.Duration {
-	delay := pollInterval
-	if f.hasLease() {
-		// The table can be empty for a moment even in heavy traffic, so keep to the scans' pace.
-		delay = f.index.pollDelay()
-	}
+// standBy handles a poll that didn't get the lease. The index is expensive to build, so it's kept
+// for the next lease unless the table is empty.
+func (f *keyedForwarder) standBy() {
 	f.leasedAt = time.Time{}
 
 	if f.tableState == tableEmpty {
@@ -60,12 +55,6 @@ func (f *keyedForwarder) standBy() time.Duration {
 		f.index = newIndex()
 		f.brokerFailures.resolve()
 	}
-
-	if f.publisherSeemsBroken() {
-		// Healthy instances poll more often than this, so one of them will get the next lease.
-		return retryInterval
-	}
-	return delay
 }
 
 // shouldYield reports whether to release the lease so that another instance can try. A failure

@@ -28,11 +28,17 @@ type pollResult struct {
 
 // poll does the database work for one iteration of the main loop. While the table stays empty,
 // that's just a peek.
-func (f *keyedForwarder) poll(ctx context.Context) (pollResult, error) {
+func (f *keyedForwarder) poll(ctx context.Context, isPass bool) (pollResult, error) {
 	plan := pollPlan{needsFirstOffset: true}
 
 	wasIdle := f.tableState == tableEmpty && len(f.published) == 0
-	if wasIdle {
+	switch {
+	case isPass && f.pacer.followsCommit && !f.isDraining():
+		// If the message has already gone, the next pass will find that out.
+		f.tableState = tableHasMessages
+		plan.needsFirstOffset = false
+
+	case wasIdle:
 		f.peek(ctx)
 		if f.tableState == tableEmpty {
 			return pollResult{}, nil
@@ -44,7 +50,7 @@ func (f *keyedForwarder) poll(ctx context.Context) (pollResult, error) {
 
 	// Decide on the scan first. Promoted retries count as ready queues, and could make it look
 	// unnecessary.
-	plan.needsScanStep = f.index.needsScanStep()
+	plan.needsScanStep = isPass || f.index.needsScanStep()
 	f.index.promoteDueRetries()
 	plan.runs = f.planRuns()
 
@@ -65,24 +71,6 @@ func (f *keyedForwarder) poll(ctx context.Context) (pollResult, error) {
 		return pollResult{}, err
 	}
 	return result, nil
-}
-
-// deletePublishedThen deletes the published messages and then calls fn, all in one transaction.
-func (f *keyedForwarder) deletePublishedThen(ctx context.Context, fn func(conn *sql.Conn) error) error {
-	err := f.outbox.transact(ctx, func(conn *sql.Conn) error {
-		if len(f.published) > 0 {
-			if err := f.outbox.dialect.delete(ctx, conn, f.published); err != nil {
-				return err
-			}
-		}
-		return fn(conn)
-	})
-	if err != nil {
-		return err
-	}
-
-	f.published = nil
-	return nil
 }
 
 // executePlan tries to take or renew the lease and, if that succeeds, reads what the plan asks for.
@@ -130,13 +118,6 @@ func (f *keyedForwarder) loadRuns(ctx context.Context, conn *sql.Conn, runs []*r
 		return err
 	}
 
-	byID := make(map[rowID]storedMessage, len(messages))
-	for _, stored := range messages {
-		byID[stored.rowID] = stored
-	}
-
-	for _, r := range runs {
-		r.setMessages(byID)
-	}
+	setMessages(runs, messages)
 	return nil
 }

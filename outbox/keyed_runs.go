@@ -55,13 +55,24 @@ type run struct {
 	hasEnded atomic.Bool
 }
 
-// setMessages picks the run's messages from those that a poll has loaded. A planned run covers the
-// first entries of its queue, whose stamps rule out any newer message that reuses an offset.
-func (r *run) setMessages(loaded map[rowID]storedMessage) {
-	r.messages = make([]storedMessage, len(r.offsets))
-	for i, e := range r.queue.entries[:len(r.offsets)] {
-		r.messages[i] = loaded[e.rowID]
+// setMessages gives each run its messages from those that a poll has loaded, and reports whether all
+// of them were there. A planned run covers the first entries of its queue, whose stamps rule out any
+// newer message that reuses an offset.
+func setMessages(runs []*run, loaded []storedMessage) bool {
+	byID := make(map[rowID]storedMessage, len(loaded))
+	for _, stored := range loaded {
+		byID[stored.rowID] = stored
 	}
+
+	isComplete := true
+	for _, r := range runs {
+		r.messages = make([]storedMessage, len(r.offsets))
+		for i, e := range r.queue.entries[:len(r.offsets)] {
+			r.messages[i] = byID[e.rowID]
+			isComplete = isComplete && r.messages[i].exists()
+		}
+	}
+	return isComplete
 }
 
 // abandon cancels the run and frees its queue without waiting for the publisher, which may never

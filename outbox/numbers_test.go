@@ -109,3 +109,23 @@ func TestNewLogsASequenceThatIsBehind(t *testing.T) {
 	s.exec(t, string(regexp.MustCompile("(?s)## Move the database.*?```sql\n(.*?)```").FindSubmatch(page)[1]))
 	require.Len(t, start(), 1, "the statements of the manual must end the error")
 }
+
+func TestNewLogsASequenceWithACache(t *testing.T) {
+	t.Parallel()
+	s, log := setup(t), &logtest.Log{}
+	start := func() []string {
+		_, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema), outbox.WithLogger(log.Logger()))
+		require.NoError(t, err)
+		return log.With("sequence")
+	}
+	require.Empty(t, start())
+
+	s.exec(t, "alter sequence {table}_offset_seq cache 2")
+
+	lines := start()
+	require.Len(t, lines, 1)
+	require.Contains(t, lines[0], "level=ERROR")
+
+	s.exec(t, regexp.MustCompile(`run: (.*?)"`).FindStringSubmatch(lines[0])[1])
+	require.Len(t, start(), 1, "the statement in the log must end the error")
+}

@@ -1,25 +1,140 @@
 package outbox
 
-import "time"
+import (
+	"context"
+	"sync/atomic"
+	"time"
 
-// Forwarding takes about the same number of statements for one message as for a hundred. A
-// forwarder that has caught up with its table therefore pauses to let new messages accumulate, even
-// if a few have already arrived. In light traffic, the [commitWaker] cuts that pause short.
-const (
-	// busyPollInterval replaces pollInterval in heavy traffic, where a shorter pause is enough to
-	// gather a worthwhile batch.
-	busyPollInterval = 60 * time.Millisecond
-
-	// busyMessages is how many messages a pass has to find for traffic to count as heavy.
-	busyMessages = 20
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 )
 
-// nextPassAt returns when to look for new messages, after a pass over the table that began at
-// startedAt and found the given number of messages. The interval includes the time that the pass
-// took, so a forwarder that can barely keep up never pauses.
-func nextPassAt(startedAt time.Time, messages int) time.Time {
-	if messages >= busyMessages {
-		return startedAt.Add(busyPollInterval)
+const (
+	// passInterval is the time between the starts of two passes in heavy traffic. A pass costs about
+	// the same for one message as for dozens, so it pays to let them accumulate.
+	passInterval = 25 * time.Millisecond
+
+	// passBurst is how many passes may follow each other without a pause after a quiet spell, so that
+	// a chain of handlers doesn't wait at every step.
+	passBurst = 5
+
+	// standbyBackoff is added to the interval each time another instance turns out to be forwarding.
+	// It's small because the lease changes hands often in moderate traffic, and only keeps a large
+	// fleet from crowding around the lease in heavy traffic.
+	standbyBackoff = 2 * time.Millisecond
+)
+
+// pacer decides when a forwarder makes its next pass, which is a poll that looks for new messages.
+// Every commit leads to a pass, but no more than one starts per passInterval on average. Without
+// commits, there's a pass every pollInterval.
+//
+// Only Wake is safe for concurrent use.
+type pacer struct {
+	// wakeups interrupts a waiting forwarder, which then has to call nextPassAt again.
+	wakeups chan struct{}
+
+	// hasCommit is set if a message has been committed since the latest pass began.
+	hasCommit atomic.Bool
+
+	// startedAt is when the latest pass began, and followsCommit says whether a commit asked for it.
+	startedAt     time.Time
+	followsCommit bool
+
+	// interval is passInterval, plus any standbyBackoff.
+	interval time.Duration
+
+	// allowedAt is the earliest time for the next pass, and dueAt is when it starts without a commit.
+	allowedAt time.Time
+	dueAt     time.Time
+}
+
+func newPacer() *pacer {
+	return &pacer{wakeups: make(chan struct{}, 1), interval: passInterval}
+}
+
+// Wake implements [handlerctx.Waker].
+func (p *pacer) Wake() {
+	if !p.hasCommit.Swap(true) {
+		notify(p.wakeups)
 	}
-	return startedAt.Add(pollInterval)
+}
+
+// beginPass must be called before the pass reads the table, or a commit in between would be missed.
+func (p *pacer) beginPass() {
+	p.startedAt = time.Now()
+	p.followsCommit = p.hasCommit.Swap(false)
+}
+
+// endPass schedules the next pass.
+func (p *pacer) endPass(hasFoundMessages bool) {
+	switch {
+	case hasFoundMessages:
+		p.interval = passInterval
+	case p.followsCommit:
+		// Another instance has the lease. It may release it without having seen the message, so this
+		// one has to look again. But the longer the other stays busy, the less likely that is.
+		p.interval = min(p.interval+standbyBackoff, pollInterval)
+	default:
+		p.dueAt = time.Now().Add(pollInterval)
+		return
+	}
+	p.dueAt = p.startedAt.Add(p.interval)
+
+	savedUp := min(max(p.startedAt.Sub(p.allowedAt), 0), (passBurst-1)*passInterval)
+	p.allowedAt = p.dueAt.Add(-savedUp)
+}
+
+// followUp brings the next pass forward once messages have been published, since that pass deletes
+// them and frees the lease for the other instances.
+func (p *pacer) followUp() {
+	if p.followsCommit {
+		p.dueAt = p.allowedAt
+		return
+	}
+
+	// No commit announces messages from InTx or from another process. An immediate pass would find
+	// none even in heavy traffic, and the next ones would have to wait for a whole pollInterval.
+	p.dueAt = p.startedAt.Add(passInterval)
+}
+
+func (p *pacer) nextPassAt() time.Time {
+	if p.hasCommit.Load() {
+		return p.allowedAt
+	}
+	return p.dueAt
+}
+
+func (p *pacer) isPassDue() bool {
+	return !time.Now().Before(p.nextPassAt())
+}
+
+// waitForPass waits until a pass is due or ctx is canceled.
+func (p *pacer) waitForPass(ctx context.Context) {
+	for ctx.Err() == nil && !p.isPassDue() {
+		select {
+		case <-p.wakeups:
+		case <-time.After(time.Until(p.nextPassAt())):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// wakeAfterCommit arranges for the handler's commit to wake a forwarder of the table at loc. It
+// does nothing outside a handler, because the library can't tell when the user commits.
+func (o *Outbox) wakeAfterCommit(ctx context.Context, loc location) {
+	handler := handlerctx.From(ctx)
+	if handler == nil {
+		return
+	}
+
+	if f := runningForwarders.find(o, loc); f != nil {
+		handler.WakeAfterCommit(f.pacer)
+	}
+}
+
+// notify sends a signal on a buffered channel, unless one is already pending.
+func notify(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
 }

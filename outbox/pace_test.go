@@ -2,6 +2,7 @@ package outbox_test
 
 import (
 	"context"
+	"errors"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -58,8 +59,8 @@ func TestHeavyTrafficLeavesInLargeBatches(t *testing.T) {
 		}
 		broker.receive(t, messages)
 
-		require.LessOrEqual(t, deletes.Load(), int64(messages/50))
-		require.Less(t, mostWaiting, 100, "the forwarder pauses for too long")
+		require.LessOrEqual(t, deletes.Load(), int64(messages/20))
+		require.Less(t, mostWaiting, 50, "the forwarder pauses for too long")
 	})
 }
 
@@ -86,70 +87,186 @@ func TestBacklogLeavesWithoutPauses(t *testing.T) {
 	}
 }
 
-// A backlog's last batch is small, which mustn't be mistaken for light traffic.
-func TestNextPollComesEarlyAfterABacklog(t *testing.T) {
+func TestCommitsAreForwardedAtOnceUntilTrafficIsHeavy(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, order outbox.Option) {
-		s := setup(t)
-		trace := &tracer{}
-		s.publish(t, numberedPayloads(105)...)
-		s.traced(t, trace, order).forward(t, newBroker())
-		pass(0)
-		before := trace.statements.Load()
+		const burst = 5
+		s, broker := setup(t), newBroker()
+		s.traced(t, &tracer{}, order).forward(t, broker)
+		commit := func() (forwarded int) {
+			s.publish(t, "")
+			pass(0)
+			return len(broker.receive(t, len(broker.messages)))
+		}
 
-		pass(outbox.PollInterval / 2)
+		for range 2 * burst {
+			pass(outbox.PassInterval)
+			require.Equal(t, 1, commit())
+			require.Zero(t, s.waiting(t), "the lease must be free for the next instance")
+		}
 
-		require.Greater(t, trace.statements.Load(), before)
+		pass(time.Second)
+		for range burst {
+			require.Equal(t, 1, commit())
+		}
+
+		for range 3 {
+			require.Zero(t, commit())
+			pass(outbox.PassInterval - time.Millisecond)
+			require.Zero(t, commit())
+
+			pass(time.Millisecond)
+			require.Len(t, broker.messages, 2)
+			broker.receive(t, 2)
+		}
 	})
 }
 
-func TestPauseDependsOnlyOnTheLastPass(t *testing.T) {
+// No commit wakes the forwarder here, as with InTx or a producer in another process.
+func TestSteadyTrafficTakesOneTransactionPerPass(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, broker, trace := setup(t), newBroker(), &tracer{}
+		s.storeQuietly(t, "a", "b")
+		s.traced(t, trace, order).forward(t, broker)
+		pass(0)
+
+		for range 10 {
+			broker.receive(t, 2)
+			trace.transactions.Store(0)
+			s.storeQuietly(t, "a", "b")
+
+			pass(outbox.PassInterval)
+
+			require.Len(t, broker.messages, 2)
+			require.EqualValues(t, 1, trace.transactions.Load())
+		}
+	})
+}
+
+func TestStoppingBetweenPassesDeletesTheLastBatch(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, order outbox.Option) {
 		s, broker := setup(t), newBroker()
-		broker.refuse = func(*message.Message) error {
-			<-time.After(time.Millisecond)
-			return nil
-		}
-		s.storeQuietly(t, make([]string, 20)...)
-		s.traced(t, &tracer{}, order).forward(t, broker)
+		s.storeQuietly(t, "")
+		stop := s.traced(t, &tracer{}, order).forward(t, broker)
 		pass(0)
+		require.Len(t, broker.messages, 1)
+		require.Equal(t, 1, s.waiting(t))
 
-		// The next messages arrive just as each pass begins. The pause includes the time for sending.
-		for _, step := range []struct {
-			found, next int
-			pause       time.Duration
-		}{{20, 19, 60 * time.Millisecond}, {19, 20, outbox.PollInterval}, {20, 1, 60 * time.Millisecond}, {1, 0, 2 * time.Millisecond}} {
-			s.storeQuietly(t, make([]string, step.next)...)
+		stop()
 
-			pass(step.pause)
-
-			require.Len(t, broker.messages, step.found, step)
-			broker.receive(t, step.found)
-		}
+		require.Zero(t, s.waiting(t))
 	})
 }
 
-func TestPauseCountsFromTheStartOfAScan(t *testing.T) {
+func TestFailedPassStillDeletesThePreviousBatch(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, broker := setup(t), newBroker()
-		slowScan := outbox.WithKey(func(_ string, msg *message.Message) string {
-			if string(msg.Payload) == "slow" {
-				<-time.After(outbox.PollInterval / 2)
-			}
-			return ""
-		})
-		s.storeQuietly(t, "slow")
-		s.traced(t, &tracer{}, slowScan).forward(t, broker)
+		s.storeQuietly(t, "")
+		s.forward(t, broker)
 		pass(0)
-		s.storeQuietly(t, "next")
 
-		pass(outbox.PollInterval - time.Millisecond)
+		s.insertLeased(t, "not a time")
+		pass(outbox.PassInterval)
+
 		require.Len(t, broker.messages, 1)
+		require.Equal(t, 1, s.waiting(t))
+	})
+}
 
-		pass(time.Millisecond)
-		require.Len(t, broker.messages, 2)
+// The holder may release the lease without having seen the new message.
+func TestCommitThatMeetsALeaseGetsASecondPass(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, broker := setup(t), newBroker()
+		s.insertLeased(t, "1e12")
+		s.traced(t, &tracer{}, order).forward(t, broker)
+		pass(0)
+		s.publish(t, "")
+		pass(0)
+		require.Empty(t, broker.messages)
+
+		s.exec(t, "delete from {table} where uuid = ''")
+		pass(2 * outbox.PassInterval)
+
+		require.Len(t, broker.messages, 1)
+	})
+}
+
+func TestInstanceBacksOffWhileAnotherKeepsTheLease(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, broker, trace := setup(t), newBroker(), &tracer{}
+		s.insertLeased(t, "1e12")
+		s.traced(t, trace, order).forward(t, broker)
+		transactionsFor := func(commits int, gap time.Duration) int64 {
+			trace.transactions.Store(0)
+			for range commits {
+				s.publish(t, "")
+				pass(gap)
+			}
+			return trace.transactions.Load()
+		}
+		transactionsFor(90, outbox.PollInterval)
+
+		require.InDelta(t, 4, transactionsFor(32, outbox.PassInterval), 1)
+
+		s.exec(t, "delete from {table}")
+		pass(outbox.PollInterval)
+		transactionsFor(4, outbox.PassInterval)
+		require.Len(t, broker.messages, 4, "the backoff ends once this instance forwards")
+	})
+}
+
+// insertLeased stores a message with an empty UUID, which another instance has leased.
+func (s *service) insertLeased(t *testing.T, until string) {
+	t.Helper()
+	s.exec(t, `insert into {table} (uuid, payload, metadata, transaction_id)
+		values ('', '', '{"leased_until": "`+until+`"}', pg_current_xact_id())`)
+}
+
+func TestMessageDiscardedDuringASlowKeyFunctionIsNotSent(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		s.storeQuietly(t, "")
+		s.traced(t, &tracer{}, outbox.WithKey(func(string, *message.Message) string {
+			<-time.After(2 * time.Second)
+			return ""
+		})).forward(t, broker)
+		pass(0)
+
+		s.exec(t, "delete from {table}")
+		pass(3 * time.Second)
+
+		require.Empty(t, broker.messages)
+	})
+}
+
+func TestBlockedBacklogMakesPassesLessFrequent(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker, trace := setup(t), newBroker(), &tracer{}
+		broker.refuse = func(msg *message.Message) error {
+			if len(msg.Payload) == 0 {
+				return errors.New("no such queue")
+			}
+			return nil
+		}
+		s.publish(t, append(make([]string, 4000), "first")...)
+		s.traced(t, trace, byPayload).forward(t, broker)
+		pass(2 * outbox.PassInterval)
+		trace.transactions.Store(0)
+
+		for range 16 {
+			s.publish(t, "next")
+			pass(outbox.PassInterval)
+		}
+
+		require.EqualValues(t, 4, trace.transactions.Load())
+		require.Greater(t, len(broker.messages), 12)
 	})
 }
 
@@ -159,7 +276,7 @@ func TestSlowKeyAddsNoPausesForOthers(t *testing.T) {
 		s, broker := setup(t), newBroker()
 		broker.refuse = func(msg *message.Message) error {
 			if len(msg.Payload) > 0 {
-				<-time.After(10 * time.Millisecond)
+				<-time.After(3 * outbox.PassInterval)
 			}
 			return nil
 		}
@@ -169,7 +286,7 @@ func TestSlowKeyAddsNoPausesForOthers(t *testing.T) {
 
 		pass(0)
 		require.Len(t, broker.messages, 205)
-		pass(10 * time.Millisecond)
+		pass(3 * outbox.PassInterval)
 		require.Zero(t, s.waiting(t), "the last run's end starts a poll")
 	})
 }

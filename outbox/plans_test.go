@@ -54,27 +54,36 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 // A prepared statement would keep the plan that it got while the table was empty.
 func TestPeekReadsFewRowsOfALargeTable(t *testing.T) {
 	t.Parallel()
-	ctx, schema := t.Context(), pgtest.Schema(t)
-	db := stdlib.OpenDBFromPool(pgtest.Pool(t, 1))
-	defer func() { require.NoError(t, db.Close()) }()
-	conn, err := db.Conn(ctx)
+	ctx := t.Context()
+	box, p := openInSchema(t, pgtest.Schema(t))
+	withoutBookmarks := postgreSQL{table: p.table}
+	require.NoError(t, execute(ctx, box.db,
+		p.expand("alter table {table} set (autovacuum_enabled = false)"),
+		p.expand("vacuum analyze {table}")))
+	_, err := queryInTx(ctx, box, p.firstOffset)
+	require.NoError(t, err)
+
+	conn, err := box.db.Conn(ctx)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, conn.Close()) }()
-	p := postgreSQL{table: schema + ".messages"}
-	require.NoError(t, execute(ctx, conn, p.expand(`create table {table} ("offset" bigint primary key) with (autovacuum_enabled = false)`), p.expand("vacuum analyze {table}")))
-	for range 10 {
-		hasMessages, err := p.peek(ctx, conn)
-		require.NoError(t, err)
-		require.False(t, hasMessages)
+	peek := func(want bool) {
+		for _, d := range []postgreSQL{p, withoutBookmarks} {
+			hasMessages, err := d.peek(ctx, conn)
+			require.NoError(t, err)
+			require.Equal(t, want, hasMessages)
+		}
 	}
-	require.NoError(t, execute(ctx, conn, p.expand("insert into {table} select generate_series(1, 30000)"), "begin"))
+	for range 10 {
+		peek(false)
+	}
+	const insert = "insert into {table} (uuid, transaction_id) select '', pg_current_xact_id() from generate_series(1, 30000)"
+	require.NoError(t, execute(ctx, conn, p.expand(insert), "begin"))
 
-	hasMessages, err := p.peek(ctx, conn)
+	peek(true)
 
-	require.NoError(t, err)
-	require.True(t, hasMessages)
+	const count = "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relid = '{table}'::regclass"
 	var read int
-	require.NoError(t, conn.QueryRowContext(ctx, "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where schemaname = $1", schema).Scan(&read))
+	require.NoError(t, conn.QueryRowContext(ctx, p.expand(count)).Scan(&read))
 	require.NoError(t, execute(ctx, conn, "rollback"))
 	require.Less(t, read, 1000)
 }
@@ -109,26 +118,42 @@ func TestBatchReadsFewPagesAfterAnalyzingDeletedRows(t *testing.T) {
 // An update moves a row, so the plan that finds rows by their location isn't enough on its own.
 func TestDeleteFindsARowThatIsBeingUpdated(t *testing.T) {
 	t.Parallel()
+	deleteBesideTransaction(t, "update {table} set metadata = '{}'", "select")
+}
+
+// A discard takes its locks in this order, so the opposite one could deadlock.
+func TestDeleteTakesTheAdvisoryLockBeforeAnyRow(t *testing.T) {
+	t.Parallel()
+	deleteBesideTransaction(t, "select pg_advisory_xact_lock(hashtextextended('{table}', 0))",
+		"select from {table} for update nowait")
+}
+
+// deleteBesideTransaction deletes a batch that has to wait for another transaction's first
+// statement. That transaction then runs its second statement and commits.
+func deleteBesideTransaction(t *testing.T, first, second string) {
+	t.Helper()
 	ctx := t.Context()
 	box, p := openInSchema(t, pgtest.Schema(t))
 	require.NoError(t, execute(ctx, box.db, p.expand(insertOneMessage)))
 	batch, err := queryInTx(ctx, box, p.takeBatch)
 	require.NoError(t, err)
 
-	update, err := pgtest.Pool(t, 1).Begin(ctx)
+	other, err := pgtest.Pool(t, 1).Begin(ctx)
 	require.NoError(t, err)
-	defer func() { _ = update.Rollback(ctx) }()
-	_, err = update.Exec(ctx, p.expand("update {table} set metadata = '{}'"))
+	defer func() { _ = other.Rollback(ctx) }()
+	_, err = other.Exec(ctx, p.expand(first))
 	require.NoError(t, err)
 
 	deleted := make(chan error, 1)
 	go func() { deleted <- p.delete(ctx, box.db, []rowID{batch[0].rowID}) }()
 	await.True(t, func() (isWaiting bool) {
 		const query = "select count(*) > 0 from pg_locks where not granted and pg_backend_pid() = any (pg_blocking_pids(pid))"
-		require.NoError(t, update.QueryRow(ctx, query).Scan(&isWaiting))
+		require.NoError(t, other.QueryRow(ctx, query).Scan(&isWaiting))
 		return isWaiting
 	})
-	require.NoError(t, update.Commit(ctx))
+	_, err = other.Exec(ctx, p.expand(second))
+	require.NoError(t, err)
+	require.NoError(t, other.Commit(ctx))
 
 	require.NoError(t, await.Receive(t, deleted))
 	waiting, _, err := box.Backlog(ctx)

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"strings"
 
@@ -84,6 +85,8 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 		cfg.log().WarnContext(ctx, text, "table", p.table, "err", err)
 	}
 
+	p.checkSequenceCache(ctx, db, cfg.log())
+
 	if cannotLease {
 		const text = "idempotency: outbox cannot take its lease, so each instance may publish each message; " +
 			"grant UPDATE on the table"
@@ -91,6 +94,28 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 		return postgreSQLUnleased{postgreSQL: p}, nil
 	}
 	return p, nil
+}
+
+// checkSequenceCache logs a mistake if each session draws its offsets from a block of its own.
+func (p postgreSQL) checkSequenceCache(ctx context.Context, db *sql.DB, log *slog.Logger) {
+	const query = `select name from pg_get_serial_sequence($1, 'offset') name
+		join pg_sequence on seqrelid = to_regclass(name) where seqcache > 1`
+
+	var sequence string
+	err := db.QueryRowContext(ctx, query, p.table).Scan(&sequence)
+	if errors.Is(err, sql.ErrNoRows) {
+		return
+	}
+	if err != nil {
+		const text = "idempotency: outbox can't check its sequence; make sure that it has CACHE 1, " +
+			"or messages will be sent out of order"
+		log.WarnContext(ctx, text, "table", p.table, "err", err)
+		return
+	}
+
+	text := "idempotency: the outbox's sequence has a cache, so messages are sent out of order; " +
+		"run: alter sequence " + sequence + " cache 1"
+	log.ErrorContext(ctx, logs.RecordMistake(logs.OutboxSequenceCache, text), "table", p.table)
 }
 
 func (p postgreSQL) tableName() string {
@@ -174,7 +199,7 @@ func (p postgreSQL) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
 	}
 
 	const emptyList = ""
-	_, err := tx.ExecContext(ctx, "explain "+p.expand(pgDeleteQuery), emptyList, emptyList)
+	_, err := tx.ExecContext(ctx, "explain "+p.expand(pgDeleteQuery), emptyList, emptyList, p.table)
 	return err
 }
 
@@ -185,18 +210,15 @@ const (
 	pgPeekStaleBookmark
 )
 
-// peek uses Exec because drivers don't prepare a statement for it. A prepared statement would keep
-// the plan it got while the table was empty, and later scan a whole backlog. Exec can't return
-// values, so the query encodes its result as the number of rows.
+// peek must not reuse a plan from when the table was empty, which would later scan a whole backlog.
+// It uses Exec because drivers don't prepare a statement for that, unless it has arguments.
 func (p postgreSQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
-	expression, err := p.peekExpression()
+	query, args, err := p.buildPeek()
 	if err != nil {
 		return false, err
 	}
-	query := fmt.Sprintf("select generate_series(1, case when pg_is_in_recovery() then %d else %s end)",
-		pgPeekStandby, expression)
 
-	result, err := tables.Affected(conn.ExecContext(ctx, query))
+	result, err := tables.Affected(conn.ExecContext(ctx, query, args...))
 	switch {
 	case err != nil:
 		return false, err
@@ -209,13 +231,22 @@ func (p postgreSQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
 	}
 }
 
-func (p postgreSQL) peekExpression() (string, error) {
-	if p.bookmarks != nil {
-		return p.bookmarks.peekExpression()
+func (p postgreSQL) buildPeek() (string, []any, error) {
+	if p.bookmarks == nil {
+		const result = `case when (select "offset" from {table} order by "offset" limit 1) is null then 0 else %d end`
+		return p.expand(pgPeekQuery(fmt.Sprintf(result, pgPeekHasMessages))), nil, nil
 	}
 
-	const expression = `case when (select "offset" from {table} order by "offset" limit 1) is null then 0 else %d end`
-	return p.expand(fmt.Sprintf(expression, pgPeekHasMessages)), nil
+	current := p.bookmarks.current.Load()
+	if current == nil {
+		return "", nil, errStaleBookmark
+	}
+	return p.bookmarks.peekQuery, current.args(), nil
+}
+
+// pgPeekQuery encodes the value of an expression as a number of rows, since Exec can't return values.
+func pgPeekQuery(result string) string {
+	return fmt.Sprintf("select generate_series(1, case when pg_is_in_recovery() then %d else %s end)", pgPeekStandby, result)
 }
 
 // searchRange returns the offsets that a statement has to search for the table's first messages.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
 	"math"
 	"strconv"
 	"sync/atomic"
@@ -61,6 +60,10 @@ func tableStart() bookmark {
 	return bookmark{floor: math.MinInt64, snapshot: "9223372036854775807:9223372036854775807:"}
 }
 
+func (b bookmark) args() []any {
+	return []any{b.epoch, b.sequenceValue, b.floor, b.snapshot}
+}
+
 // offsetRange holds the lowest and highest offsets in the table. Both are NULL if it's empty.
 //
 // A later statement that starts reading at first must also stop at last. Otherwise, it could see a
@@ -77,11 +80,9 @@ func (r offsetRange) isEmpty() bool {
 // bookmarker keeps the [bookmark] for one table. It's safe for concurrent use, since an older
 // bookmark that replaces a newer one only makes the next poll read more rows.
 type bookmarker struct {
-	// names holds the SQL for {table}, {epoch} and {sequenceValue}.
-	names tables.Placeholders
-
-	// rangeQuery is pgRangeQuery with its placeholders replaced.
+	// rangeQuery and peekQuery take a bookmark's fields as their arguments.
 	rangeQuery string
+	peekQuery  string
 
 	// current is nil until the first poll, and after a failed transaction.
 	current atomic.Pointer[bookmark]
@@ -113,10 +114,34 @@ const pgRangeQuery = `with server as materialized (
 		coalesce(epoch, 0), sequence_value, pg_current_snapshot()::text
 	from server`
 
+// pgBookmarkPeek computes a peek's result. It takes the same arguments as pgRangeQuery.
+//
+// A peek runs without the outbox's planner settings, so each subquery is ordered by the index that
+// it should use. The first branch never runs, and disappears once the planner knows $1. It only
+// makes a generic plan look too expensive, so that the server plans every peek afresh even if the
+// driver prepares it. See [postgreSQL.peek] for why that matters.
+const pgBookmarkPeek = `case
+	when $1::bigint is null then (select count(*)::int from generate_series(1, 1000000))
+	when {epoch} is distinct from $1::bigint or {sequenceValue} < $2::bigint then {stale}
+	when coalesce(
+		(select "offset" from {table} where "offset" >= cast($3 as bigint) order by "offset" limit 1),
+		(select "offset" from {table} where ` + pgWasRunning + ` order by transaction_id limit 1),
+		(select "offset" from {table} where ` + pgIsNewer + ` order by transaction_id limit 1)
+	) is not null then {hasMessages}
+	when {sequenceValue} - {maxLag} >= cast($3 as bigint) then {stale}
+	else 0 end`
+
 func newBookmarker(table, epoch, sequenceValue string) *bookmarker {
-	names := tables.Placeholders{"table": table, "epoch": epoch, "sequenceValue": sequenceValue}
-	query := tables.Placeholders{"snapshot": "$4::text::pg_snapshot"}.Expand(pgRangeQuery)
-	return &bookmarker{names: names, rangeQuery: names.Expand(query)}
+	names := tables.Placeholders{
+		"table":         table,
+		"epoch":         epoch,
+		"sequenceValue": sequenceValue,
+		"snapshot":      "$4::text::pg_snapshot",
+		"maxLag":        strconv.Itoa(maxBookmarkLag),
+		"hasMessages":   strconv.Itoa(pgPeekHasMessages),
+		"stale":         strconv.Itoa(pgPeekStaleBookmark),
+	}
+	return &bookmarker{rangeQuery: names.Expand(pgRangeQuery), peekQuery: names.Expand(pgPeekQuery(pgBookmarkPeek))}
 }
 
 // advance returns the range of the waiting messages and moves the bookmark up to them. It must run
@@ -130,8 +155,7 @@ func (b *bookmarker) advance(ctx context.Context, q querier) (offsetRange, error
 
 	var waiting offsetRange
 	next := bookmark{fullScanAt: previous.fullScanAt}
-	row := q.QueryRowContext(ctx, b.rangeQuery,
-		previous.epoch, previous.sequenceValue, previous.floor, previous.snapshot)
+	row := q.QueryRowContext(ctx, b.rangeQuery, previous.args()...)
 	if err := row.Scan(&waiting.first, &waiting.last, &next.epoch, &next.sequenceValue, &next.snapshot); err != nil {
 		return offsetRange{}, err
 	}
@@ -153,36 +177,4 @@ func (b *bookmarker) advance(ctx context.Context, q querier) (offsetRange, error
 // forget makes the next poll read the whole table.
 func (b *bookmarker) forget() {
 	b.current.Store(nil)
-}
-
-// pgBookmarkPeek computes a peek's result from a bookmark. A peek runs without the outbox's planner
-// settings, so each subquery is ordered by the index that it should use.
-const pgBookmarkPeek = `case
-	when {epoch} is distinct from '{bookmarkEpoch}' or {sequenceValue} < {bookmarkSequenceValue} then {stale}
-	when coalesce(
-		(select "offset" from {table} where "offset" >= '{floor}' order by "offset" limit 1),
-		(select "offset" from {table} where ` + pgWasRunning + ` order by transaction_id limit 1),
-		(select "offset" from {table} where ` + pgIsNewer + ` order by transaction_id limit 1)
-	) is not null then {hasMessages}
-	when {sequenceValue} - {maxLag} >= '{floor}' then {stale}
-	else 0 end`
-
-// peekExpression returns SQL for the result of [postgreSQL.peek]. That statement can't take
-// arguments, so the bookmark becomes part of the text, which is safe because it's made of numbers.
-func (b *bookmarker) peekExpression() (string, error) {
-	current := b.current.Load()
-	if current == nil {
-		return "", errStaleBookmark
-	}
-
-	values := tables.Placeholders{
-		"bookmarkEpoch":         strconv.FormatInt(current.epoch, 10),
-		"bookmarkSequenceValue": strconv.FormatInt(current.sequenceValue, 10),
-		"floor":                 strconv.FormatInt(current.floor, 10),
-		"snapshot":              fmt.Sprintf("'%s'::pg_snapshot", current.snapshot),
-		"maxLag":                strconv.Itoa(maxBookmarkLag),
-		"hasMessages":           strconv.Itoa(pgPeekHasMessages),
-		"stale":                 strconv.Itoa(pgPeekStaleBookmark),
-	}
-	return b.names.Expand(values.Expand(pgBookmarkPeek)), nil
 }

@@ -7,17 +7,23 @@ import (
 )
 
 // Both queries delete messages, given comma-separated lists of their offsets ($1) and stamps ($2).
+//
+// They take the lease's advisory lock ($3) before they lock any row, since their transaction usually
+// goes on to lease more messages. It could otherwise deadlock with a discard, or lose that lock to
+// an instance that still sees the old lease, and then neither instance would take the next batch.
 const (
+	pgHasLock = `(select true from pg_advisory_xact_lock(hashtextextended($3, 0)))`
+
 	pgStampInList = `{stamp} = any (string_to_array($2::text, ',')::bigint[])`
 
-	pgDeleteQuery = `delete from {table} where ` + pgOffsetInList + ` and ` + pgStampInList
+	pgDeleteQuery = `delete from {table} where ` + pgOffsetInList + ` and ` + pgStampInList + ` and ` + pgHasLock
 
 	// pgDeleteByIndexQuery uses ORDER BY to force the index of offsets. If the table was empty when
 	// it was analyzed, PostgreSQL 18 would otherwise read the whole primary key, which keeps growing
 	// during a backup. The query can miss a row whose lease is being updated at the same time.
 	pgDeleteByIndexQuery = `delete from {table}
 		where ctid = any (array(select ctid from {table} where ` + pgOffsetInList + ` order by "offset"))
-		and ` + pgStampInList
+		and ` + pgStampInList + ` and ` + pgHasLock
 )
 
 func (p postgreSQL) delete(ctx context.Context, q querier, published []rowID) error {
@@ -39,7 +45,7 @@ func (p postgreSQL) delete(ctx context.Context, q querier, published []rowID) er
 func (p postgreSQL) deleteRows(ctx context.Context, q querier, ids []rowID) (int64, error) {
 	offsets, stamps := joinRowIDs(ids)
 	run := func(query string) (int64, error) {
-		return tables.Affected(q.ExecContext(ctx, p.expand(query), offsets, stamps))
+		return tables.Affected(q.ExecContext(ctx, p.expand(query), offsets, stamps, p.table))
 	}
 
 	// Only a table that supports bookmarks is known to have a ctid that this role can use.

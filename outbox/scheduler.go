@@ -24,7 +24,7 @@ const (
 type scheduler struct {
 	outbox   *Outbox
 	mover    *mover
-	waker    *commitWaker
+	pacer    *pacer
 	failures failureTracker
 
 	// rejections reports the messages that the mover is passing over.
@@ -43,7 +43,7 @@ func newScheduler(f *forwarder) *scheduler {
 	return &scheduler{
 		outbox:     f.outbox,
 		mover:      &mover{outbox: f.outbox},
-		waker:      f.waker,
+		pacer:      f.pacer,
 		failures:   failureTracker{log: log, text: delayedFailureText},
 		rejections: failureTracker{log: log, text: rejectedDelayText},
 	}
@@ -84,9 +84,9 @@ func (s *scheduler) check(ctx context.Context) error {
 	}
 	s.nextTxCheckAt = time.Now().Add(txPollInterval)
 
-	pacer := newBurstPacer(s.outbox)
+	burst := newBurstPacer(s.outbox)
 	for {
-		moved, err := s.moveBatch(ctx, pacer.batchSize)
+		moved, err := s.moveBatch(ctx, burst.batchSize)
 		if err != nil {
 			return err
 		}
@@ -96,7 +96,7 @@ func (s *scheduler) check(ctx context.Context) error {
 			return nil
 		}
 
-		hasRoom, err := pacer.waitForRoom(ctx, moved)
+		hasRoom, err := burst.waitForRoom(ctx, moved)
 		if err != nil || !hasRoom {
 			return err
 		}
@@ -129,7 +129,7 @@ func (s *scheduler) moveBatch(ctx context.Context, limit int) (moveResult, error
 
 	s.next = moved.next
 	if moved.count > 0 {
-		notify(s.waker.wakeups)
+		s.pacer.Wake()
 	}
 	return moved, nil
 }

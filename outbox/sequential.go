@@ -6,26 +6,17 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // slowPublishThreshold is how long a message can take to publish before this instance lets the
 // others go first. A healthy broker is much faster.
 const slowPublishThreshold = time.Second
 
-// pollDelay is the wait between two polls.
-type pollDelay struct {
-	duration time.Duration
-
-	// endsOnCommit lets a commit cut the wait short. It's set only if the forwarder has caught up,
-	// since a new message doesn't fix a failure or free another instance's lease.
-	endsOnCommit bool
-
-	// continuesPass means that there's no wait, because the forwarder hasn't caught up yet.
-	continuesPass bool
-}
-
-// sequentialForwarder publishes messages one at a time, in order. It leases a batch, publishes it,
-// deletes it, and then competes with the other instances for the next batch.
+// sequentialForwarder publishes messages one at a time, in order. It leases a batch and publishes
+// it. The next pass deletes that batch and leases another in the same transaction, so a busy
+// instance keeps the lease until it finds the table empty.
 //
 // An instance with a broken or slow broker connection would hold up the whole outbox each time it
 // won the lease. It therefore polls less often, and stands by for as long as other instances are
@@ -39,91 +30,73 @@ type sequentialForwarder struct {
 
 	// failedOffset is the offset of the latest message that couldn't be published.
 	failedOffset int64
-
-	// A pass is the series of batches that it takes to catch up. passStartedAt is when the current
-	// one began, and passMessages counts the messages it has found.
-	passStartedAt time.Time
-	passMessages  int
 }
 
 func newSequentialForwarder(f *forwarder) *sequentialForwarder {
-	return &sequentialForwarder{forwarder: f, passStartedAt: time.Now()}
+	return &sequentialForwarder{forwarder: f}
 }
 
 // loop forwards batches until ctx is canceled or the table has been drained.
 func (f *sequentialForwarder) loop(ctx context.Context) {
-	for ctx.Err() == nil {
-		f.waker.clearPending()
+	defer f.deletePublished(ctx)
 
-		delay := f.forwardBatch(ctx)
+	for ctx.Err() == nil {
+		f.pacer.beginPass()
+		messages, err := f.poll(ctx)
+		if err != nil {
+			f.recordPollFailure(err)
+
+			// Deleting may still work, and would let another instance go on from here.
+			f.deletePublished(ctx)
+			wait.Sleep(ctx, retryInterval)
+			continue
+		}
+		f.databaseFailures.resolve()
+		f.pacer.endPass(len(messages) > 0)
+
 		if f.isDrained() {
 			return
 		}
-
-		if delay.continuesPass {
-			continue
+		if len(messages) > 0 {
+			f.publishBatch(ctx, messages)
+			f.pacer.followUp()
 		}
-
-		f.waitForNextPoll(ctx, delay)
-		f.passStartedAt = time.Now()
-		f.passMessages = 0
+		f.waitAfterBatch(ctx, messages)
 	}
 }
 
-// forwardBatch forwards the next batch, if there is one, and returns the delay before the next
-// poll.
-func (f *sequentialForwarder) forwardBatch(ctx context.Context) pollDelay {
-	messages, err := f.poll(ctx)
-	if err != nil {
-		f.recordPollFailure(err)
-		return pollDelay{duration: retryInterval}
-	}
-	f.databaseFailures.resolve()
-
-	if len(messages) > 0 {
-		f.publishBatch(ctx, messages)
-		f.passMessages += len(messages)
-	}
-
-	switch {
-	case f.lastPublishErr != nil:
-		// Healthy instances poll more often than this, so one of them will get the next lease.
-		return pollDelay{duration: retryInterval}
-	case isFullBatch(messages), len(messages) > 0 && f.isDraining():
-		return pollDelay{continuesPass: true}
-	case len(messages) == 0 && f.lastPublishWasSlow:
-		return pollDelay{duration: yieldInterval}
-	case f.passMessages > 0:
-		nextPass := nextPassAt(f.passStartedAt, f.passMessages)
-		return pollDelay{duration: time.Until(nextPass), endsOnCommit: true}
-	default:
-		return pollDelay{duration: pollInterval, endsOnCommit: f.tableState == tableEmpty}
-	}
-}
-
-// poll leases the next batch and returns its messages. It returns none if there's nothing to
-// forward, another instance has the lease, or this instance is standing by.
+// poll deletes the previous batch, leases the next one and returns its messages. It returns none if
+// there's nothing to forward, another instance has the lease, or this instance is standing by.
 func (f *sequentialForwarder) poll(ctx context.Context) ([]storedMessage, error) {
 	ctx, cancel := withPollGrace(ctx)
 	defer cancel()
 
-	f.peek(ctx)
-	if f.tableState == tableEmpty {
-		var noFirstOffset sql.NullInt64
-		f.recordProgress(noFirstOffset)
-		return nil, nil
+	if !f.pacer.followsCommit && len(f.published) == 0 {
+		f.peek(ctx)
+		if f.tableState == tableEmpty {
+			var noFirstOffset sql.NullInt64
+			f.recordProgress(noFirstOffset)
+			return nil, nil
+		}
 	}
 
+	takeBatch := f.outbox.dialect.takeBatch
 	if f.needsFirstOffset() {
-		return queryInTx(ctx, f.outbox, f.takeBatchIfNeeded)
+		takeBatch = f.takeBatchIfNeeded
 	}
-	return queryInTx(ctx, f.outbox, f.outbox.dialect.takeBatch)
+
+	var messages []storedMessage
+	err := f.deletePublishedThen(ctx, func(conn *sql.Conn) error {
+		var err error
+		messages, err = takeBatch(ctx, conn)
+		return err
+	})
+	return messages, err
 }
 
-// needsFirstOffset reports whether a poll has to query the first offset. In normal operation, the
-// peek replaces that query, so peeking doesn't add to the cost of a batch. The offset is needed if
-// the peek had no result, and to tell whether other instances are making progress, a failed message
-// is gone, or a drain is complete.
+// needsFirstOffset reports whether a poll has to query the first offset. It's needed if the table's
+// state is unknown, and to tell whether other instances are making progress, a failed message is
+// gone, or a drain is complete.
 func (f *sequentialForwarder) needsFirstOffset() bool {
 	return f.tableState == tableUnknown || f.isPublisherUnhealthy() || f.brokerFailures.isFailing() || f.isDraining()
 }
@@ -169,15 +142,17 @@ func (f *sequentialForwarder) isPublisherUnhealthy() bool {
 	return f.lastPublishErr != nil || f.lastPublishWasSlow
 }
 
-func (f *sequentialForwarder) waitForNextPoll(ctx context.Context, delay pollDelay) {
-	var wakeups <-chan struct{}
-	if delay.endsOnCommit {
-		wakeups = f.waker.wakeups
-	}
-
-	select {
-	case <-wakeups:
-	case <-time.After(delay.duration):
-	case <-ctx.Done():
+// waitAfterBatch waits for the next pass. Commits don't shorten the wait of an unhealthy instance.
+func (f *sequentialForwarder) waitAfterBatch(ctx context.Context, messages []storedMessage) {
+	switch {
+	case f.lastPublishErr != nil:
+		// Healthy instances poll more often than this, so one of them will get the next lease.
+		wait.Sleep(ctx, retryInterval)
+	case isFullBatch(messages), len(messages) > 0 && f.isDraining():
+		// There's nothing to gain from letting more messages accumulate.
+	case len(messages) == 0 && f.lastPublishWasSlow:
+		wait.Sleep(ctx, yieldInterval)
+	default:
+		f.pacer.waitForPass(ctx)
 	}
 }

@@ -23,14 +23,11 @@ const (
 	maxRenewals     = 2
 )
 
-// batchLease tracks a [sequentialForwarder]'s lease on a batch, and the work done under it.
+// batchLease tracks a [sequentialForwarder]'s lease on a batch.
 type batchLease struct {
 	// firstOffset is the offset of the batch's first message, which identifies the lease in the
 	// database.
 	firstOffset int64
-
-	// published lists the messages that the broker has accepted but that haven't been deleted yet.
-	published []rowID
 
 	isReleased bool
 }
@@ -45,17 +42,18 @@ func isFullBatch(messages []storedMessage) bool {
 	return len(messages) == maxBatchMessages || size >= maxBatchBytes/2
 }
 
-// publishBatch publishes leased messages in order until one fails or time runs out. It then deletes
-// the published messages and releases the lease. Any others are left for the next batch.
+// publishBatch publishes leased messages in order until one fails or time runs out. If they all go
+// out, the next pass deletes them. Otherwise, it releases the batch at once, so that another instance
+// can try the rest.
 func (f *sequentialForwarder) publishBatch(ctx context.Context, messages []storedMessage) {
 	lease := &batchLease{firstOffset: messages[0].offset}
-	defer f.releaseBatch(ctx, lease)
 
 	batchStart := time.Now()
 	for _, stored := range messages {
 		// A stale batch has to be read again, in case an operator has discarded one of its
 		// messages.
 		if ctx.Err() != nil || time.Since(batchStart) >= outboxes.FreshFor {
+			f.releaseBatch(ctx, lease)
 			return
 		}
 
@@ -64,10 +62,11 @@ func (f *sequentialForwarder) publishBatch(ctx context.Context, messages []store
 		f.lastPublishWasSlow = time.Since(publishStart) >= slowPublishThreshold
 		if f.lastPublishErr != nil {
 			f.recordPublishFailure(stored.offset, f.lastPublishErr)
+			f.releaseBatch(ctx, lease)
 			return
 		}
 
-		lease.published = append(lease.published, stored.rowID)
+		f.published = append(f.published, stored.rowID)
 	}
 }
 
@@ -151,31 +150,29 @@ func (f *sequentialForwarder) recordPublishFailure(offset int64, err error) {
 	f.brokerFailures.record(messageError{offset: offset, err: err})
 }
 
-// releaseBatch deletes the messages published so far and releases the lease. It runs twice for a
-// batch whose publisher hangs, and the second call deletes the hung message if it went out after
-// all.
+// releaseBatch deletes the messages published so far and releases the lease. It can run twice
+// for a batch whose publisher hangs.
 func (f *sequentialForwarder) releaseBatch(ctx context.Context, lease *batchLease) {
-	if len(lease.published) > 0 {
+	if len(f.published) > 0 {
 		// Deleting the batch's first message also releases the lease.
-		f.deletePublished(ctx, lease.published)
+		f.deletePublished(ctx)
 	} else if !lease.isReleased {
 		f.setLeaseExpiry(ctx, lease, 0)
 	}
 
-	lease.published = nil
 	lease.isReleased = true
 }
 
 // deletePublished retries until it has deleted the messages or ctx is canceled, because the next
 // batch would otherwise publish them again.
-func (f *sequentialForwarder) deletePublished(ctx context.Context, published []rowID) {
-	for {
+func (f *sequentialForwarder) deletePublished(ctx context.Context) {
+	for len(f.published) > 0 {
 		graceCtx, cancel := withShutdownGrace(ctx)
-		err := f.outbox.transact(graceCtx, func(conn *sql.Conn) error {
-			return f.outbox.dialect.delete(graceCtx, conn, published)
-		})
+		err := f.deletePublishedThen(graceCtx, func(*sql.Conn) error { return nil })
 		cancel()
 		if err == nil || ctx.Err() != nil {
+			// After a failure, the grace period is used up, so a later call mustn't try again.
+			f.published = nil
 			return
 		}
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -112,7 +113,6 @@ func TestCommitWakesTheForwarder(t *testing.T) {
 	})
 }
 
-// Each batch counts as one commit. Otherwise, a large one would look like heavy traffic.
 func TestBatchWakesTheForwarder(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, order outbox.Option) {
@@ -191,33 +191,6 @@ func TestCommitWakesOnlyItsOwnForwarder(t *testing.T) {
 	})
 }
 
-func TestSteadyTrafficLeavesInGroups(t *testing.T) {
-	t.Parallel()
-	inBothOrders(t, func(t *testing.T, order outbox.Option) {
-		s, broker, trace := setup(t), newBroker(), &tracer{}
-		s.traced(t, trace, order).forward(t, broker)
-		statementsFor := func(messages int) int64 {
-			before := trace.statements.Load()
-			for range messages {
-				pass(outbox.PollInterval / 4)
-				s.publish(t, "")
-			}
-			pass(0)
-			return trace.statements.Load() - before
-		}
-		pass(time.Millisecond)
-		perGroup := statementsFor(1)
-		statementsFor(15)
-
-		require.LessOrEqual(t, statementsFor(12), 3*(perGroup+1), "three polls take four messages each")
-
-		pass(2*time.Second + outbox.PollInterval + time.Millisecond)
-		s.publish(t, "")
-		pass(0)
-		require.Len(t, broker.messages, 29, "the service is quiet again")
-	})
-}
-
 func TestWakeKeepsThePauseAfterAFailure(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, order outbox.Option) {
@@ -254,11 +227,6 @@ func TestWakeKeepsOtherPauses(t *testing.T) {
 			s.exec(t, "alter table {table} rename to away")
 			pass(outbox.PollInterval)
 			s.exec(t, "alter table "+s.schema+".away rename to idempotency_outbox")
-		},
-		"beside the holder of the lease": func(t *testing.T, s *service, _ *broker) {
-			t.Helper()
-			s.exec(t, `insert into {table} (uuid, payload, metadata, transaction_id) values ('', '', '{"leased_until": "1e12"}', '1')`)
-			pass(outbox.PollInterval)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -405,7 +373,7 @@ func TestIdlePollIsOneStatement(t *testing.T) {
 		for _, instance := range []*service{s.traced(t, trace, order), {Outbox: onStore}} {
 			s.publish(t, "")
 			stop := instance.forward(t, newBroker())
-			pass(0)
+			pass(outbox.PassInterval)
 			before := trace.statements.Load()
 
 			pass(10 * outbox.PollInterval)
@@ -416,13 +384,36 @@ func TestIdlePollIsOneStatement(t *testing.T) {
 	})
 }
 
+// Tracers and metrics often group statements by their text.
+func TestStatementTextsStayTheSame(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		var texts sync.Map
+		var distinct atomic.Int64
+		s := setup(t)
+		s.traced(t, &tracer{before: func(_ context.Context, statement string) {
+			if _, isKnown := texts.LoadOrStore(statement, true); !isKnown {
+				distinct.Add(1)
+			}
+		}}, order).forward(t, newBroker())
+		sendAndIdle := func() int64 {
+			s.publish(t, "")
+			pass(2 * outbox.PollInterval)
+			return distinct.Load()
+		}
+		warm := sendAndIdle()
+
+		require.Equal(t, warm, sendAndIdle())
+	})
+}
+
 // The idle poll has none of the settings of a transaction, so one follows if it gets no answer, or one that may be wrong.
 func TestIdlePollFallsBackOnATransaction(t *testing.T) {
 	t.Parallel()
 	for name, disturb := range map[string]string{
 		"another role": "set role pg_monitor",
 		// The function hides that of the server. The transaction would fail on a real standby, and the pool would replace its session.
-		"a standby": "create function pg_is_in_recovery() returns boolean language sql as 'select true'",
+		"a standby": "create function pg_is_in_recovery() returns boolean language sql as 'select true'; discard plans",
 		"no answer": "select 'hang'",
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -93,6 +93,8 @@ const (
 
 	OutboxWithoutLease Label = "outbox cannot take its lease, so each instance may publish each message"
 
+	OutboxSequenceCache Label = "the outbox's sequence has a cache, so messages are sent out of order"
+
 	OutboxPublishers Label = "outbox has two publishers, and each gets some of its messages"
 
 	OutboxDatabase Label = "outbox stored messages in another database"

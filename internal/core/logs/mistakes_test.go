@@ -45,6 +45,7 @@ func TestLabelsKeepTheirReleasedValues(t *testing.T) {
 		logs.CitusTrigger:           "the trigger for Citus fails each insert of this role",
 		logs.OutboxKeyPanic:         "the function of outbox.WithKey panicked, so such messages share one ordering key",
 		logs.OutboxWithoutLease:     "outbox cannot take its lease, so each instance may publish each message",
+		logs.OutboxSequenceCache:    "the outbox's sequence has a cache, so messages are sent out of order",
 		logs.OutboxPublishers:       "outbox has two publishers, and each gets some of its messages",
 		logs.OutboxDatabase:         "outbox stored messages in another database",
 		logs.ParkedAndLeftOut:       "parking: a handler that is left out has parked events, and later events overtake them",

@@ -123,6 +123,10 @@ select coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offs
 	|| ' ' || extract(epoch from pg_stat_get_bgwriter_stat_reset_time())::text || ' ' || pg_relation_filepath(to_regclass('shop.idempotency_outbox_pkey')), 0) is not null;
 
 -- New
+select name from pg_get_serial_sequence($1, 'offset') name
+	join pg_sequence on seqrelid = to_regclass(name) where seqcache > 1;
+
+-- New
 select coalesce((select "offset" from shop.idempotency_outbox order by "offset" desc limit 1), 0);
 
 -- New
@@ -170,15 +174,16 @@ with server as materialized (
 
 -- peek
 select generate_series(1, case when pg_is_in_recovery() then 2 else case
+	when $1::bigint is null then (select count(*)::int from generate_series(1, 1000000))
 	when hashtextextended(extract(epoch from pg_postmaster_start_time())::text
-	|| ' ' || extract(epoch from pg_stat_get_bgwriter_stat_reset_time())::text || ' ' || pg_relation_filepath(to_regclass('shop.idempotency_outbox_pkey')), 0) is distinct from '777' or coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) < 2 then 3
+	|| ' ' || extract(epoch from pg_stat_get_bgwriter_stat_reset_time())::text || ' ' || pg_relation_filepath(to_regclass('shop.idempotency_outbox_pkey')), 0) is distinct from $1::bigint or coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) < $2::bigint then 3
 	when coalesce(
-	(select "offset" from shop.idempotency_outbox where "offset" >= '1' order by "offset" limit 1),
-	(select "offset" from shop.idempotency_outbox where transaction_id = any (array(select pg_snapshot_xip('10:10:'::pg_snapshot))) order by transaction_id limit 1),
-	(select "offset" from shop.idempotency_outbox where transaction_id >= pg_snapshot_xmax('10:10:'::pg_snapshot)
+	(select "offset" from shop.idempotency_outbox where "offset" >= cast($3 as bigint) order by "offset" limit 1),
+	(select "offset" from shop.idempotency_outbox where transaction_id = any (array(select pg_snapshot_xip($4::text::pg_snapshot))) order by transaction_id limit 1),
+	(select "offset" from shop.idempotency_outbox where transaction_id >= pg_snapshot_xmax($4::text::pg_snapshot)
 	and transaction_id < pg_snapshot_xmax(pg_current_snapshot()) order by transaction_id limit 1)
 	) is not null then 1
-	when coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) - 32 >= '1' then 3
+	when coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) - 32 >= cast($3 as bigint) then 3
 	else 0 end end);
 
 -- list
@@ -194,10 +199,10 @@ select from shop.idempotency_outbox where "offset" >= cast($1 as bigint) order b
 -- delete
 delete from shop.idempotency_outbox
 	where ctid = any (array(select ctid from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) order by "offset"))
-	and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);
+	and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]) and (select true from pg_advisory_xact_lock(hashtextextended($3, 0)));
 
 -- delete
-delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);
+delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]) and (select true from pg_advisory_xact_lock(hashtextextended($3, 0)));
 
 -- backlog
 select count(*), coalesce(extract(epoch from timezone('UTC', now()) - min(created_at)), 0)::float8
