@@ -160,6 +160,21 @@ func (q *keyQueue) startsWithLargeMessage() bool {
 	return len(q.entries) > 0 && q.entries[0].size > maxRunBytes
 }
 
+// currentMessage returns the message that the queue's run is publishing, or the zero value. It may
+// not be the queue's first, since a run skips messages that were deleted before it started.
+func (q *keyQueue) currentMessage() storedMessage {
+	if q.run == nil {
+		return storedMessage{}
+	}
+
+	for _, stored := range q.run.messages[q.run.completed.Load():] {
+		if stored.exists() {
+			return stored
+		}
+	}
+	return storedMessage{}
+}
+
 func (q *keyQueue) isRetrying() bool {
 	return q.backoff > 0
 }

@@ -172,8 +172,7 @@ func (idx *index) removeUnscanned() {
 	isDeleted := func(e entry) bool { return !idx.scanned.has(e.offset) }
 
 	for _, queue := range idx.queues {
-		isPublishingDeleted := queue.run != nil && len(queue.entries) > 0 && isDeleted(queue.entries[0])
-		if isPublishingDeleted {
+		if current := queue.currentMessage(); current.exists() && !idx.scanned.has(current.offset) {
 			// The publisher may never return, and the key's other messages no longer have to wait
 			// for it.
 			queue.run.abandon()

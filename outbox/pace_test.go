@@ -245,6 +245,35 @@ func TestMessageDiscardedDuringASlowKeyFunctionIsNotSent(t *testing.T) {
 	})
 }
 
+// One poll both retries the ordering key and notices that its first message is gone.
+func TestDiscardDoesNotInterruptTheNextMessageOfItsKey(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		broker.refuse = func(msg *message.Message) error {
+			if string(msg.Payload) == "a refused" {
+				return errors.New("too large")
+			}
+			<-time.After(10 * time.Millisecond)
+			return nil
+		}
+		byFirstLetter := outbox.WithKey(func(_ string, msg *message.Message) string {
+			// This lets the retry reach the broker before the scan ends.
+			<-time.After(time.Millisecond)
+			return string(msg.Payload[:1])
+		})
+		s.storeQuietly(t, "a refused", "a", "b")
+		s.traced(t, &tracer{}, byFirstLetter).forward(t, broker)
+		pass(time.Second)
+
+		s.exec(t, `delete from {table} where "offset" = (select min("offset") from {table})`)
+		s.storeQuietly(t, "c")
+		pass(time.Second)
+
+		require.Len(t, broker.messages, 3)
+	})
+}
+
 func TestBlockedBacklogMakesPassesLessFrequent(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {

@@ -104,7 +104,7 @@ var postgreSQLStatements = Statements{
 	// field.
 	//
 	// Locked messages are skipped. A forwarder that has locked a message is about to delete it, and
-	// may itself be waiting for lockOutbox.
+	// one from an older release may itself be waiting for lockOutbox.
 	discardAndKeepLease: `with gone as (` + postgreSQLWaiting.discard + ` returning "offset", metadata), moved as (
 			` + moveLease + `
 		) select 1 from gone`,
