@@ -89,7 +89,7 @@ func (t *Table) HasOld(ctx context.Context, subscriberID string, olderThan time.
 }
 
 // Purge deletes a subscriber's old changes. On MySQL it works in batches, because Vitess and Galera
-// limit the size of a transaction.
+// limit the size of a transaction, and so it does on SQLite, where handlers wait for its write lock.
 func (t *Table) Purge(ctx context.Context, subscriberID string, olderThan time.Duration) error {
 	for {
 		var deleted int64

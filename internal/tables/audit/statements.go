@@ -29,6 +29,7 @@ var (
 		"now":        "clock_timestamp()",
 		"time":       "to_json(changed_at)",
 		"cutoff":     "now() - make_interval(secs => $2)",
+		"batchStart": "",
 		"batchLimit": "",
 	}
 
@@ -36,6 +37,7 @@ var (
 		"now":        "utc_timestamp(6)",
 		"time":       "concat(changed_at)",
 		"cutoff":     "utc_timestamp(6) - interval $2 second",
+		"batchStart": "",
 		"batchLimit": " limit 5000",
 	}
 
@@ -43,7 +45,8 @@ var (
 		"now":        "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
 		"time":       "changed_at",
 		"cutoff":     "strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')",
-		"batchLimit": "",
+		"batchStart": "from {schema}idempotency_change where (event_id, id) in (select event_id, id ",
+		"batchLimit": " limit 5000)",
 	}
 )
 
@@ -78,6 +81,6 @@ func buildStatements(fill tables.Filler) Statements {
 		// This returns 0 or 1, and stops at the first old entry.
 		anyOldChange: fill(`select count(*) from (select id ` + fromOldChanges + " order by changed_at limit 1) oldest limit 1"),
 
-		purgeChanges: fill("delete " + fromOldChanges + "{batchLimit}"),
+		purgeChanges: fill("delete {batchStart}" + fromOldChanges + "{batchLimit}"),
 	}
 }

@@ -49,7 +49,7 @@ select subscriber_id, event_id, position, changed_by, action, changed_at from ma
 select count(*) from (select id from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by changed_at limit 1) oldest limit 1;
 
 -- audit.Statements.purgeChanges
-delete from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds');
+delete from main.idempotency_change where (event_id, id) in (select event_id, id from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') limit 5000);
 
 -- ledger.Statements.beginCall
 insert into main.idempotency_call as c (name, key, request, holder, held_until)
