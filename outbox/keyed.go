@@ -215,13 +215,12 @@ func (f *keyedForwarder) waitForNextPoll(ctx context.Context) {
 		select {
 		case <-runEnded:
 			f.collectRuns()
-
-			// Waiting for the last run lets one poll delete the messages of all of them.
-			wasLastRun := len(f.runs) == 0
-			if len(f.index.ready) > 0 || wasLastRun && f.isDraining() {
+			if len(f.index.ready) > 0 {
 				return
 			}
-			if wasLastRun {
+
+			// Waiting for the last run lets one pass delete the messages of all of them.
+			if len(f.runs) == 0 && len(f.published) > 0 {
 				f.pacer.followUp()
 			}
 		case <-f.pacer.wakeups:

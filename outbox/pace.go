@@ -14,8 +14,8 @@ const (
 	passInterval = 25 * time.Millisecond
 
 	// passBurst is how many passes may follow each other without a pause after a quiet spell, so that
-	// a chain of handlers doesn't wait at every step.
-	passBurst = 5
+	// a chain of handlers doesn't wait at every step. Each step takes a pass and a follow-up.
+	passBurst = 10
 
 	// standbyBackoff is added to the interval each time another instance turns out to be forwarding.
 	// It's small because the lease changes hands often in moderate traffic, and only keeps a large
@@ -24,8 +24,8 @@ const (
 )
 
 // pacer decides when a forwarder makes its next pass, which is a poll that looks for new messages.
-// Every commit leads to a pass, but no more than one starts per passInterval on average. Without
-// commits, there's a pass every pollInterval.
+// Every commit leads to a pass, but passes that do more than peek start passInterval apart on
+// average. An idle forwarder peeks every pollInterval.
 //
 // Only Wake is safe for concurrent use.
 type pacer struct {
@@ -38,6 +38,9 @@ type pacer struct {
 	// startedAt is when the latest pass began, and followsCommit says whether a commit asked for it.
 	startedAt     time.Time
 	followsCommit bool
+
+	// hasFollowUp is set from a call to followUp until the end of the next pass.
+	hasFollowUp bool
 
 	// interval is passInterval, plus any standbyBackoff.
 	interval time.Duration
@@ -66,8 +69,12 @@ func (p *pacer) beginPass() {
 
 // endPass schedules the next pass.
 func (p *pacer) endPass(hasFoundMessages bool) {
+	wasFollowUp := p.hasFollowUp
+	p.hasFollowUp = false
+
 	switch {
-	case hasFoundMessages:
+	case hasFoundMessages, wasFollowUp:
+		// More messages may follow from InTx or another process, without a commit to announce them.
 		p.interval = passInterval
 	case p.followsCommit:
 		// Another instance has the lease. It may release it without having seen the message, so this
@@ -86,14 +93,8 @@ func (p *pacer) endPass(hasFoundMessages bool) {
 // followUp brings the next pass forward once messages have been published, since that pass deletes
 // them and frees the lease for the other instances.
 func (p *pacer) followUp() {
-	if p.followsCommit {
-		p.dueAt = p.allowedAt
-		return
-	}
-
-	// No commit announces messages from InTx or from another process. An immediate pass would find
-	// none even in heavy traffic, and the next ones would have to wait for a whole pollInterval.
-	p.dueAt = p.startedAt.Add(passInterval)
+	p.hasFollowUp = true
+	p.dueAt = p.allowedAt
 }
 
 func (p *pacer) nextPassAt() time.Time {

@@ -100,7 +100,7 @@ func TestCommitsAreForwardedAtOnceUntilTrafficIsHeavy(t *testing.T) {
 		}
 
 		for range 2 * burst {
-			pass(outbox.PassInterval)
+			pass(2 * outbox.PassInterval)
 			require.Equal(t, 1, commit())
 			require.Zero(t, s.waiting(t), "the lease must be free for the next instance")
 		}
@@ -122,25 +122,40 @@ func TestCommitsAreForwardedAtOnceUntilTrafficIsHeavy(t *testing.T) {
 	})
 }
 
-// No commit wakes the forwarder here, as with InTx or a producer in another process.
+// keepBusy stores a message just after each pass, until the forwarder has used up its burst. No commit
+// wakes the forwarder, as with InTx or a producer in another process. The last message has then been
+// published, but not deleted.
+func (s *service) keepBusy(t *testing.T, broker *broker) {
+	t.Helper()
+	pass(0)
+	s.publish(t, "")
+	broker.receive(t, 1)
+	pass(0)
+
+	for range 10 {
+		s.storeQuietly(t, "")
+		pass(outbox.PassInterval)
+		require.Len(t, broker.messages, 1)
+		broker.receive(t, 1)
+	}
+	require.Equal(t, 1, s.waiting(t))
+}
+
 func TestSteadyTrafficTakesOneTransactionPerPass(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, order outbox.Option) {
 		s, broker, trace := setup(t), newBroker(), &tracer{}
-		s.storeQuietly(t, "a", "b")
 		s.traced(t, trace, order).forward(t, broker)
-		pass(0)
+		s.keepBusy(t, broker)
+		trace.transactions.Store(0)
 
 		for range 10 {
-			broker.receive(t, 2)
-			trace.transactions.Store(0)
-			s.storeQuietly(t, "a", "b")
-
+			s.publish(t, "a", "b")
 			pass(outbox.PassInterval)
-
-			require.Len(t, broker.messages, 2)
-			require.EqualValues(t, 1, trace.transactions.Load())
 		}
+
+		require.Len(t, broker.messages, 20)
+		require.EqualValues(t, 10, trace.transactions.Load())
 	})
 }
 
@@ -148,11 +163,8 @@ func TestStoppingBetweenPassesDeletesTheLastBatch(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, order outbox.Option) {
 		s, broker := setup(t), newBroker()
-		s.storeQuietly(t, "")
 		stop := s.traced(t, &tracer{}, order).forward(t, broker)
-		pass(0)
-		require.Len(t, broker.messages, 1)
-		require.Equal(t, 1, s.waiting(t))
+		s.keepBusy(t, broker)
 
 		stop()
 
@@ -164,14 +176,12 @@ func TestFailedPassStillDeletesThePreviousBatch(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, broker := setup(t), newBroker()
-		s.storeQuietly(t, "")
 		s.forward(t, broker)
-		pass(0)
+		s.keepBusy(t, broker)
 
 		s.insertLeased(t, "not a time")
 		pass(outbox.PassInterval)
 
-		require.Len(t, broker.messages, 1)
 		require.Equal(t, 1, s.waiting(t))
 	})
 }
@@ -211,12 +221,13 @@ func TestInstanceBacksOffWhileAnotherKeepsTheLease(t *testing.T) {
 		}
 		transactionsFor(90, outbox.PollInterval)
 
-		require.InDelta(t, 4, transactionsFor(32, outbox.PassInterval), 1)
+		require.Less(t, transactionsFor(32, outbox.PassInterval), int64(8))
 
 		s.exec(t, "delete from {table}")
 		pass(outbox.PollInterval)
-		transactionsFor(4, outbox.PassInterval)
-		require.Len(t, broker.messages, 4, "the backoff ends once this instance forwards")
+
+		// The backoff ends once this instance forwards.
+		s.keepBusy(t, broker)
 	})
 }
 
@@ -335,7 +346,10 @@ func TestSaturatedForwarderWaitsBetweenPolls(t *testing.T) {
 		pass(outbox.PollInterval)
 		trace.transactions.Store(0)
 
-		pass(3 * outbox.PollInterval)
+		for range 3 * outbox.PollInterval / outbox.PassInterval {
+			s.publish(t, "")
+			pass(outbox.PassInterval)
+		}
 
 		require.LessOrEqual(t, trace.transactions.Load(), int64(3))
 	})

@@ -86,6 +86,12 @@ func TestPeekReadsFewRowsOfALargeTable(t *testing.T) {
 	require.NoError(t, conn.QueryRowContext(ctx, p.expand(count)).Scan(&read))
 	require.NoError(t, execute(ctx, conn, "rollback"))
 	require.Less(t, read, 1000)
+
+	// Another test's DDL can discard a bad plan just in time. This counter needs PostgreSQL 14.
+	hasGenericPlan, err := execAffected(ctx, conn, `select from pg_prepared_statements s
+		where statement like 'select generate_series%' and to_jsonb(s) ->> 'generic_plans' <> '0'`)
+	require.NoError(t, err)
+	require.False(t, hasGenericPlan)
 }
 
 // PostgreSQL 18 prefers the primary key if ANALYZE has found nothing but deleted rows.

@@ -119,9 +119,11 @@ const pgRangeQuery = `with server as materialized (
 // A peek runs without the outbox's planner settings, so each subquery is ordered by the index that
 // it should use. The first branch never runs, and disappears once the planner knows $1. It only
 // makes a generic plan look too expensive, so that the server plans every peek afresh even if the
-// driver prepares it. See [postgreSQL.peek] for why that matters.
+// driver prepares it. See [postgreSQL.peek] for why that matters. A session that forces generic
+// plans has to poll in a transaction instead.
 const pgBookmarkPeek = `case
 	when $1::bigint is null then (select count(*)::int from generate_series(1, 1000000))
+	when current_setting('plan_cache_mode') = 'force_generic_plan' then {stale}
 	when {epoch} is distinct from $1::bigint or {sequenceValue} < $2::bigint then {stale}
 	when coalesce(
 		(select "offset" from {table} where "offset" >= cast($3 as bigint) order by "offset" limit 1),

@@ -148,7 +148,7 @@ func (f *sequentialForwarder) waitAfterBatch(ctx context.Context, messages []sto
 	case f.lastPublishErr != nil:
 		// Healthy instances poll more often than this, so one of them will get the next lease.
 		wait.Sleep(ctx, retryInterval)
-	case isFullBatch(messages), len(messages) > 0 && f.isDraining():
+	case isFullBatch(messages):
 		// There's nothing to gain from letting more messages accumulate.
 	case len(messages) == 0 && f.lastPublishWasSlow:
 		wait.Sleep(ctx, yieldInterval)

@@ -163,21 +163,20 @@ func (f *sequentialForwarder) releaseBatch(ctx context.Context, lease *batchLeas
 	lease.isReleased = true
 }
 
-// deletePublished retries until it has deleted the messages or ctx is canceled, because the next
-// batch would otherwise publish them again.
+// deletePublished deletes the published messages without leasing more. If that fails, the next pass
+// tries again and reports the error.
 func (f *sequentialForwarder) deletePublished(ctx context.Context) {
-	for len(f.published) > 0 {
-		graceCtx, cancel := withShutdownGrace(ctx)
-		err := f.deletePublishedThen(graceCtx, func(*sql.Conn) error { return nil })
-		cancel()
-		if err == nil || ctx.Err() != nil {
-			// After a failure, the grace period is used up, so a later call mustn't try again.
-			f.published = nil
-			return
-		}
+	if len(f.published) == 0 {
+		return
+	}
 
-		f.databaseFailures.record(err)
-		wait.Sleep(ctx, retryInterval)
+	graceCtx, cancel := withShutdownGrace(ctx)
+	defer cancel()
+	_ = f.deletePublishedThen(graceCtx, func(*sql.Conn) error { return nil })
+
+	// Another attempt on the way out would start the grace period over.
+	if graceCtx.Err() != nil {
+		f.published = nil
 	}
 }
 

@@ -411,7 +411,8 @@ func TestStatementTextsStayTheSame(t *testing.T) {
 func TestIdlePollFallsBackOnATransaction(t *testing.T) {
 	t.Parallel()
 	for name, disturb := range map[string]string{
-		"another role": "set role pg_monitor",
+		"generic plans": "set plan_cache_mode = force_generic_plan",
+		"another role":  "set role pg_monitor",
 		// The function hides that of the server. The transaction would fail on a real standby, and the pool would replace its session.
 		"a standby": "create function pg_is_in_recovery() returns boolean language sql as 'select true'; discard plans",
 		"no answer": "select 'hang'",

@@ -185,6 +185,7 @@ with server as materialized (
 -- peek
 select generate_series(1, case when pg_is_in_recovery() then 2 else case
 	when $1::bigint is null then (select count(*)::int from generate_series(1, 1000000))
+	when current_setting('plan_cache_mode') = 'force_generic_plan' then 3
 	when hashtextextended(extract(epoch from pg_postmaster_start_time())::text
 	|| ' ' || extract(epoch from pg_stat_get_bgwriter_stat_reset_time())::text || ' ' || pg_relation_filepath(to_regclass('shop.idempotency_outbox_pkey')), 0) is distinct from $1::bigint or coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) < $2::bigint then 3
 	when coalesce(
