@@ -38,7 +38,8 @@ const (
 	unreadableFailureFix = "To see errors here, check that the table idempotency_change exists, " +
 		"isn't locked, and can be read by this database role."
 
-	backlogFix = "If the backlog doesn't shrink, set outbox.WithKey to publish messages concurrently."
+	backlogFix = "If the backlog doesn't shrink, publish more messages concurrently: " +
+		"set outbox.WithKey, or choose a key with more distinct values."
 
 	overdueText = "Delayed messages are overdue. If their outbox is stuck too, repair that first, and they follow. " +
 		"If the row number keeps changing, they are going out, but many fell due at once. " +

@@ -59,6 +59,7 @@ func (m *Meter) Outboxes(t *testing.T) {
 	require.EqualValues(t, messages, all[0].Messages, "the estimate is wrong")
 
 	m.discardTopic(t, messages, catalogue)
+	m.outboxFailure(t, catalogue)
 }
 
 // discardTopic checks that each pass over the backlog reads a row twice, for its size and its
