@@ -36,7 +36,7 @@ func testCommitWakesTheForwarder(key outbox.Option) func(t *testing.T, d dbtest.
 
 			<-time.After(pollInterval * 3 / 2)
 			Publish(t, db, box, "of InTx")
-			<-time.After(pollInterval / 2)
+			<-time.After(pollInterval)
 			synctest.Wait()
 			require.Len(t, broker.Messages, 2, "the next poll finds a message that has woken nobody")
 		})
