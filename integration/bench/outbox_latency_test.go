@@ -32,8 +32,8 @@ func BenchmarkOutboxLatency(b *testing.B) {
 	logtest.Default()
 
 	databases := []latencyDatabase{
-		{"postgresql", openStdlibBackend, watermillsql.DefaultPostgreSQLSchema{}, watermillsql.DefaultPostgreSQLOffsetsAdapter{}},
-		{"mariadb", openMariaDBBackend, watermillsql.DefaultMySQLSchema{}, watermillsql.DefaultMySQLOffsetsAdapter{}},
+		{name: "postgresql", open: openStdlibBackend, hasWatermill: true},
+		{name: "mariadb", open: openMariaDBBackend},
 		{name: "sqlite", open: openSQLiteBackend},
 	}
 	rates := []int{1, 10, 100, 1000}
@@ -70,9 +70,8 @@ type latencyDatabase struct {
 	name string
 	open func(*testing.B) *backend
 
-	// schema and offsets are nil if watermill-sql doesn't support the database.
-	schema  watermillsql.SchemaAdapter
-	offsets watermillsql.OffsetsAdapter
+	// watermill-sql doesn't support SQLite, and on MariaDB it skips some messages in heavy traffic.
+	hasWatermill bool
 }
 
 func (db latencyDatabase) compareSenders(b *testing.B, rate int) {
@@ -96,7 +95,7 @@ func (db latencyDatabase) compareSenders(b *testing.B, rate int) {
 		})
 	}
 
-	if db.schema == nil {
+	if !db.hasWatermill {
 		return
 	}
 
@@ -104,7 +103,7 @@ func (db latencyDatabase) compareSenders(b *testing.B, rate int) {
 	for _, pollInterval := range []time.Duration{time.Second, 25 * time.Millisecond} {
 		run(fmt.Sprint("watermill-", pollInterval), func(b *testing.B, s *timedService) {
 			b.Helper()
-			s.startWatermill(b, db, pollInterval)
+			s.startWatermill(b, pollInterval)
 		})
 	}
 }
@@ -140,11 +139,12 @@ func (s *timedService) startOutboxes(b *testing.B, instances int, order outbox.O
 	}
 }
 
-func (s *timedService) startWatermill(b *testing.B, db latencyDatabase, pollInterval time.Duration) {
+func (s *timedService) startWatermill(b *testing.B, pollInterval time.Duration) {
 	b.Helper()
+	schema := watermillsql.DefaultPostgreSQLSchema{}
 	from, err := watermillsql.NewSubscriber(s.db.pool, watermillsql.SubscriberConfig{
-		SchemaAdapter:    db.schema,
-		OffsetsAdapter:   countedOffsets{OffsetsAdapter: db.offsets, db: s.db},
+		SchemaAdapter:    schema,
+		OffsetsAdapter:   countedOffsets{db: s.db},
 		InitializeSchema: true,
 		PollInterval:     pollInterval,
 	}, nil)
@@ -162,7 +162,7 @@ func (s *timedService) startWatermill(b *testing.B, db latencyDatabase, pollInte
 		if err != nil {
 			return err
 		}
-		table, err := watermillsql.NewPublisher(tx, watermillsql.PublisherConfig{SchemaAdapter: db.schema}, nil)
+		table, err := watermillsql.NewPublisher(tx, watermillsql.PublisherConfig{SchemaAdapter: schema}, nil)
 		if err != nil {
 			return err
 		}
@@ -263,14 +263,14 @@ func (*timedService) Close() error {
 
 // countedOffsets counts the batches of watermill-sql's subscriber, which acks once for each.
 type countedOffsets struct {
-	watermillsql.OffsetsAdapter
+	watermillsql.DefaultPostgreSQLOffsetsAdapter
 
 	db *backend
 }
 
 func (o countedOffsets) AckMessageQuery(topic string, row watermillsql.Row, group string) watermillsql.Query {
 	o.db.batches.Add(1)
-	return o.OffsetsAdapter.AckMessageQuery(topic, row, group)
+	return o.DefaultPostgreSQLOffsetsAdapter.AckMessageQuery(topic, row, group)
 }
 
 // randomTimes returns n sorted times that have the rate for each second.
