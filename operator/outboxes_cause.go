@@ -128,7 +128,7 @@ func (o outbox) Advice() *outboxAdvice {
 			Fix:     failingOutboxFix,
 			Commands: []string{
 				o.discardCommand(o.Failure.Number),
-				o.discardCommand("--topic " + argumentOr(o.Failure.Topic, "TOPIC")),
+				o.discardCommand("--topic " + argumentOr(o.Failure.Topic, "TOPIC") + " --save discarded.json"),
 			},
 		}
 	case o.Cause == causeHung:

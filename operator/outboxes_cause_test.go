@@ -36,6 +36,12 @@ func TestOutboxAdviceFitsTheCause(t *testing.T) {
 				"discard-outbox idempotency_outbox 1.*discard-outbox idempotency_outbox --topic labels",
 			"calls Start",
 		},
+		"changed error": {
+			`update idempotency_change set position = 'breaker is open' || position,
+				changed_by = changed_by::jsonb || jsonb_build_object('earlier_bytes', octet_length(position))`,
+			"breaker is open.*[Bb]efore that.*no queue for labels",
+			"calls Start",
+		},
 		"hung": {
 			`update idempotency_change set changed_by = changed_by::jsonb || '{"hung": true}'`,
 			"hasn't responded.*topic labels.*reachable", "discard-outbox",

@@ -19,9 +19,10 @@ const (
 	unfinishedText = "These subscribers of the topic have no claim for the event. " +
 		"It may be waiting or running there, or be older than their retention."
 
-	failingOutboxFix = "Fix what the error reports, for example by creating a missing queue or topic again. " +
+	failingOutboxFix = "Fix what the error reports, for example by creating a missing queue or topic, or raising a size limit. " +
 		"The outbox keeps retrying, so this message and those behind it will then go out. " +
-		"Only if nobody needs them, discard this message or all of the topic's messages:"
+		"If this message can never be delivered, discard it with the first command. " +
+		"Use the second only if you've stopped publishing to the topic and nobody needs any of its messages:"
 
 	hungOutboxFix = "Check that the broker is reachable and isn't blocking publishers, " +
 		"as RabbitMQ does when it's low on memory or disk space. If the broker is healthy, restart the service."

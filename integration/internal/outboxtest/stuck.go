@@ -206,6 +206,7 @@ func testStuckRestart(t *testing.T, s stuckService) {
 	// An error that doesn't change is refreshed too.
 	s.Exec(t, "update idempotency_change set changed_at = '1999-03-04 05:06:07'")
 	await.True(t, func() bool { return s.diagnose(t).Cause == "failing" })
+	require.Regexp(t, `last error +message [^\n]*second error\s+before that +message [^\n]*first error\n`, s.status(t))
 	stop()
 	s.awaitRows(t, 1, "")
 

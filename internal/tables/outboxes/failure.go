@@ -17,7 +17,7 @@ import (
 //	action         failureAction
 //	changed_at     when the failure was last saved
 //	changed_by     failureDetails as JSON
-//	position       the error, where the manual's statements for erasing personal data find it
+//	position       the error and any earlier one, where the manual's erasure statements find them
 const (
 	failureTable     = "idempotency_change"
 	failureKeyPrefix = "idempotency: outbox "
@@ -62,6 +62,10 @@ func (a Attempt) Outranks(later Attempt) bool {
 type Failure struct {
 	Attempt
 
+	// EarlierError is the message's last error that differed from Error. A client's circuit breaker,
+	// such as Sarama's, can hide the broker's own error from most attempts.
+	EarlierError string `json:",omitempty"`
+
 	Since    time.Time
 	LastSeen time.Time
 
@@ -93,6 +97,14 @@ func (f Failure) yieldsTo(later Attempt) bool {
 	}
 }
 
+// errorBefore returns the EarlierError for a later attempt at the same message.
+func (f Failure) errorBefore(later Attempt) string {
+	if f.Error == later.Error {
+		return f.EarlierError
+	}
+	return f.Error
+}
+
 func (f Failure) age() time.Duration {
 	return f.readAt.Sub(f.LastSeen)
 }
@@ -102,6 +114,9 @@ type failureDetails struct {
 	Number int64 `json:"number"`
 	Stamp  int64 `json:"stamp"`
 	IsHung bool  `json:"hung,omitempty"`
+
+	// EarlierBytes is the length of the earlier error, which directly follows the latest one.
+	EarlierBytes int `json:"earlier_bytes,omitempty"`
 
 	// Since is left out of a message's first row, whose changed_at has the same meaning.
 	Since time.Time `json:"since,omitzero"`
@@ -147,6 +162,12 @@ func (rows *failureRows) scan(row *sql.Rows) error {
 	// A row that can't be decoded matches no message, so it's ignored and eventually deleted.
 	var details failureDetails
 	_ = json.Unmarshal(encoded, &details)
+
+	// The text may have been erased.
+	if split := len(f.Error) - details.EarlierBytes; split > 0 && split < len(f.Error) {
+		f.EarlierError = f.Error[split:]
+		f.Error = f.Error[:split]
+	}
 
 	f.Number = details.Number
 	f.stamp = details.Stamp

@@ -64,19 +64,18 @@ func (w FailureWriter) Update(ctx context.Context, s Session, attempt *Attempt) 
 	if err != nil {
 		return false, err
 	}
-	details, err := w.detailsToSave(ctx, s, current, attempt)
+	next, err := w.failureToSave(ctx, s, current, attempt)
 	if err != nil {
 		return false, err
 	}
-	if details == nil && current != nil {
+	if next == nil && current != nil {
 		return true, nil
 	}
 
 	// Roles have no UPDATE privilege on the audit log. The insert comes first because each statement
 	// commits separately on Vitess, where a reader could otherwise find no row.
-	if details != nil {
-		err := s.Exec(ctx, log.render(w.statements.insert), key, rand.Text(), string(details), attempt.Error)
-		if err != nil {
+	if next != nil {
+		if err := w.insert(ctx, s, log, key, next); err != nil {
 			return false, err
 		}
 	}
@@ -85,7 +84,7 @@ func (w FailureWriter) Update(ctx context.Context, s Session, attempt *Attempt) 
 			return false, err
 		}
 	}
-	return details != nil, nil
+	return next != nil, nil
 }
 
 // findLog returns the audit log of the store in the outbox's schema. If that schema has no store, it
@@ -132,8 +131,8 @@ func (w FailureWriter) currentFailure(ctx context.Context, s Session, saved fail
 	return latest, nil
 }
 
-// detailsToSave returns attempt's encoded [failureDetails], or nil if it shouldn't be saved.
-func (w FailureWriter) detailsToSave(ctx context.Context, s Session, current *Failure, attempt *Attempt) ([]byte, error) {
+// failureToSave returns the failure that replaces current, or nil if attempt shouldn't be saved.
+func (w FailureWriter) failureToSave(ctx context.Context, s Session, current *Failure, attempt *Attempt) (*Failure, error) {
 	if attempt == nil || current != nil && !current.yieldsTo(*attempt) {
 		return nil, nil
 	}
@@ -143,11 +142,26 @@ func (w FailureWriter) detailsToSave(ctx context.Context, s Session, current *Fa
 		return nil, err
 	}
 
-	details := failureDetails{Number: attempt.Number, Stamp: stamp.Int64, IsHung: attempt.IsHung}
+	next := &Failure{Attempt: *attempt, stamp: stamp.Int64}
 	if current != nil && current.Number == attempt.Number {
-		details.Since = current.Since
+		next.Since = current.Since
+		next.EarlierError = current.errorBefore(*attempt)
 	}
-	return json.Marshal(details)
+	return next, nil
+}
+
+func (w FailureWriter) insert(ctx context.Context, s Session, log outbox, key string, f *Failure) error {
+	details, err := json.Marshal(failureDetails{
+		Number:       f.Number,
+		Stamp:        f.stamp,
+		IsHung:       f.IsHung,
+		EarlierBytes: len(f.EarlierError),
+		Since:        f.Since,
+	})
+	if err != nil {
+		return err
+	}
+	return s.Exec(ctx, log.render(w.statements.insert), key, rand.Text(), string(details), f.Error+f.EarlierError)
 }
 
 // readStamp returns a message's stamp, or NULL if the message has left the outbox.
