@@ -54,7 +54,8 @@ func TestAdviceNamesItsCondition(t *testing.T) {
 	require.ErrorIs(t, s.park(t.Context(), "next", parked.Failure{State: parked.Stuck}), parked.ErrFull)
 	s.Exec(t, "update idempotency_parked_name set served_at = 0")
 
-	require.Regexp(t, "(?s)unless it is stopped for a repair.*If nobody needs a flood.*Only if nobody needs them, discard", s.run(t, "status"))
+	require.Regexp(t, "(?s)unless it is stopped for a repair.*If nobody needs a flood.*"+
+		"If this message can never be delivered, discard.*only if.*nobody needs any of its messages", s.run(t, "status"))
 	require.Contains(t, s.run(t, "parked", "refused"), "Discard this one only when its work is done")
 	require.Contains(t, s.run(t, "discard-parked", "billing", "refused"), "even in a replay")
 	// An empty name is listed only while a subscriber serves it.

@@ -19,7 +19,7 @@ const (
 	unfinishedText = "These subscribers of the topic have no claim for the event. " +
 		"It may be waiting or running there, or be older than their retention."
 
-	failingOutboxFix = "Fix what the error reports, for example by creating a missing queue or topic, or raising a size limit. " +
+	failingOutboxFix = "Fix what the error reports, such as a missing queue or topic, a size limit or a broker outage. " +
 		"The outbox keeps retrying, so this message and those behind it will then go out. " +
 		"If this message can never be delivered, discard it with the first command. " +
 		"Use the second only if you've stopped publishing to the topic and nobody needs any of its messages:"
