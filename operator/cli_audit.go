@@ -15,7 +15,9 @@ import (
 func (c *cli) runChanges(ctx context.Context, subscriberID string) error {
 	records, readErr := queryWithTimeout(ctx, exportTimeout, func(ctx context.Context) ([]audit.Change, error) {
 		records, err := listChanges(ctx, c.store, subscriberID, noRowLimit)
-		if err != nil || len(records) > 0 {
+
+		// Outbox messages and calls have their records under the empty ID.
+		if err != nil || len(records) > 0 || subscriberID == "" {
 			return records, err
 		}
 		return nil, checkSubscriberExists(ctx, c.store, subscriberID)

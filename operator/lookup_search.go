@@ -44,6 +44,9 @@ func (f finder) search(ctx context.Context, input string) *lookupResult {
 	unfinished := f.readUnfinished(ctx, text, exact, relatedParked)
 	matches := f.readPartialMatches(ctx, text, exact, relatedCalls, time.Since(startedAt))
 
+	// Watching an outbox comes last, or it would use up the scan's time.
+	diagnoseOutboxes(ctx, problems.outboxes)
+
 	result := &lookupResult{
 		Text:         text,
 		exactMatch:   exact,

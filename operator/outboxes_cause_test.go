@@ -7,11 +7,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/operatortest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
 	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 // withBlockedOutbox runs a test in simulated time, on a store whose only problem is a message that
@@ -32,7 +35,7 @@ func TestOutboxAdviceFitsTheCause(t *testing.T) {
 	for name, test := range map[string]struct{ change, want, unwanted string }{
 		"rejected": {
 			"select 1",
-			"topic labels.*no queue for labels.*minutes ago.*missing queue.*" +
+			"topic labels.*no queue for labels.*minutes ago.*missing queue.*broker outage.*" +
 				"discard-outbox idempotency_outbox 1.*discard-outbox idempotency_outbox --topic labels",
 			"calls Start",
 		},
@@ -112,5 +115,40 @@ func TestOutboxErrorIsShownAsText(t *testing.T) {
 		require.NotContains(t, page, "<img src")
 		require.NotContains(t, status, "\nNothing here")
 		require.Contains(t, status, "--topic TOPIC")
+	})
+}
+
+func TestChangesListsDiscardsButNotOutboxErrors(t *testing.T) {
+	t.Parallel()
+	withBlockedOutbox(t, "labels", func(t *testing.T, s *site) {
+		require.Equal(t, "[]\n", s.run(t, "changes", "--json", ""))
+
+		s.run(t, "discard-outbox", "--yes", "idempotency_outbox", "--topic", "labels")
+
+		changes := s.run(t, "changes", "")
+		require.Contains(t, changes, "number 1, for topic labels")
+		require.NotContains(t, changes, "no queue")
+	})
+}
+
+func TestWatchingAnOutboxTakesNoTimeFromASearch(t *testing.T) {
+	t.Parallel()
+	withBlockedOutbox(t, "labels", func(t *testing.T, s *site) {
+		s.Exec(t, "delete from idempotency_change")
+		pool := rewritetest.Open(t, stdlib.GetConnector(*s.Pool.Config().ConnConfig))
+		store, err := sqlstore.New(t.Context(), pool.DB, sqlstore.PostgreSQL())
+		require.NoError(t, err)
+		defer func() { require.NoError(t, store.DB().Close()) }()
+		var scannedAt time.Time
+		pool.On(`textsend\(event_id`, func(scan string) string {
+			scannedAt = time.Now()
+			return scan
+		})
+		startedAt := time.Now()
+
+		page := serve(t, operator.Handler(store, nil), http.MethodGet, "?event=rder")
+
+		require.Equal(t, startedAt, scannedAt, "the scan must come before the two-second watch")
+		require.Contains(t, page, "not being published")
 	})
 }

@@ -61,7 +61,6 @@ func (r *sectionReader) readProblems(ctx context.Context, page int) problemSet {
 	outboxes := readSection(ctx, r, "outboxes", func(ctx context.Context) (outboxList, error) {
 		return listOutboxes(ctx, r.store)
 	})
-	diagnoseOutboxes(ctx, outboxes.readable)
 
 	return problemSet{
 		failed:             filter(failures.entries, func(f failure) bool { return !f.IsOverflow() }),

@@ -39,6 +39,7 @@ func readStatus(ctx context.Context, store Store, page int) *status {
 	r := &sectionReader{store: store}
 
 	problems := r.readProblems(ctx, page)
+	diagnoseOutboxes(ctx, problems.outboxes)
 	failed := problems.standaloneFailures()
 
 	summary := r.readParkingSummary(ctx, page)

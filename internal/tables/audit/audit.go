@@ -20,6 +20,10 @@ import (
 // FinalFailure is the action of an event whose OnFinalFailure callbacks have committed.
 const FinalFailure = "final-failure"
 
+// OutboxFailure is the action of the rows that package outboxes keeps. They aren't changes, so
+// [Table.Find] and [Table.List] leave them out.
+const OutboxFailure = "outbox-failure"
+
 // Subject identifies what an operator changed.
 type Subject struct {
 	// SubscriberID is empty for a call or an outbox message.
@@ -119,7 +123,7 @@ func (t *Table) queryChanges(ctx context.Context, query, id string, limit int) (
 			&change.Action,
 			tables.Timestamp{To: &change.ChangedAt},
 		)
-		if err != nil {
+		if err != nil || change.Action == OutboxFailure {
 			return err
 		}
 		changes = append(changes, change)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 )
 
 // An outbox's [Failure] is stored as a row of the audit log. Unlike a row in idempotency_failure,
@@ -21,7 +22,7 @@ import (
 const (
 	failureTable     = "idempotency_change"
 	failureKeyPrefix = "idempotency: outbox "
-	failureAction    = "outbox-failure"
+	failureAction    = audit.OutboxFailure
 )
 
 const (
