@@ -4,9 +4,10 @@ import "context"
 
 // These times let tests act at the same moment as a forwarder, or wait until it logs.
 const (
-	PollInterval = pollInterval
-	PassInterval = passInterval
-	LogAfter     = logAfter
+	PollInterval  = pollInterval
+	PassInterval  = passInterval
+	LogAfter      = logAfter
+	LeftoverDelay = leftoverDelay
 )
 
 // Covers reports whether o would store messages in the database of other without an error in the log.

@@ -26,8 +26,8 @@ const (
 	reportTimeout = 2 * time.Second
 	reportBackoff = 30 * time.Second
 
-	// leftoverDelay is when a new forwarder looks, once, for a failure that an earlier process has
-	// left behind. Such a failure isn't shown, but its error may contain personal data.
+	// leftoverDelay is when a new forwarder looks for a failure that an earlier process has left
+	// behind. Such a failure isn't shown, but its error may contain personal data.
 	leftoverDelay = time.Minute
 )
 
@@ -116,16 +116,22 @@ func (r *failureReporter) loop(ctx context.Context) {
 		}
 
 		attempt := r.takePending()
-		if isSavedNow, err := r.update(ctx, attempt); err == nil {
+		isSavedNow, err := r.update(ctx, attempt)
+		if err == nil {
 			isSaved = isSavedNow
 		} else if attempt != nil || isSaved {
 			r.logOnce(ctx, err)
 			wait.Sleep(ctx, reportBackoff)
 		}
 
-		due = nil
-		if attempt != nil || isSaved {
+		switch {
+		case attempt != nil || isSaved:
 			due = time.After(outboxes.RefreshInterval)
+		case err != nil && !errors.Is(err, outboxes.ErrNoFailureTable):
+			// The database has failed, so there may still be a leftover.
+			due = time.After(leftoverDelay)
+		default:
+			due = nil
 		}
 	}
 }

@@ -100,3 +100,25 @@ func TestLockedAuditLogDoesNotBlockForwarding(t *testing.T) {
 	require.Equal(t, uuids, to.uuids(t, 1))
 	stop()
 }
+
+func TestLeftoverFailureIsDeletedAfterADatabaseError(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		s.publish(t, "1")
+		broken, _ := newBrokenBroker()
+		stop := s.forward(t, broken)
+		await.True(t, func() bool { return len(s.savedFailures(t)) == 1 })
+		stop()
+
+		s.exec(t, "alter table idempotency_change rename position to away")
+		s.forward(t, newBroker())
+		pass(outbox.LeftoverDelay + time.Second)
+		require.Len(t, s.savedFailures(t), 1)
+
+		s.exec(t, "alter table idempotency_change rename away to position")
+		pass(outbox.LeftoverDelay)
+
+		require.Empty(t, s.savedFailures(t))
+	})
+}

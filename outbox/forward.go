@@ -232,7 +232,11 @@ func (f *forwarder) isDraining() bool {
 
 // isDrained reports whether all the messages that Shutdown is waiting for have left the table.
 func (f *forwarder) isDrained() bool {
-	return f.isDraining() && (f.tableState == tableEmpty || f.firstOffset > f.drainOffset)
+	// A failed poll may have read its first offset after a deletion that was then rolled back.
+	if !f.isDraining() || f.tableState == tableUnknown {
+		return false
+	}
+	return f.tableState == tableEmpty || f.firstOffset > f.drainOffset
 }
 
 // publishAsync calls the broker's publisher in a new goroutine and returns a channel for the

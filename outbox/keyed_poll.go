@@ -34,9 +34,10 @@ func (f *keyedForwarder) poll(ctx context.Context, isPass bool) (pollResult, err
 	wasIdle := f.tableState == tableEmpty && len(f.published) == 0
 	switch {
 	case isPass && f.pacer.followsCommit && !f.isDraining():
-		// If the message has already gone, the next pass will find that out.
+		// Another instance may have forwarded the message already. Taking the lease on an empty table
+		// would hold up everyone's next message, while the holder can find that out in its next pass.
 		f.tableState = tableHasMessages
-		plan.needsFirstOffset = false
+		plan.needsFirstOffset = !f.hasLease()
 
 	case wasIdle:
 		f.peek(ctx)
@@ -78,7 +79,6 @@ func (f *keyedForwarder) executePlan(ctx context.Context, conn *sql.Conn, plan p
 	if plan.needsFirstOffset {
 		first, err := f.outbox.dialect.firstOffset(ctx, conn)
 		if err != nil {
-			f.firstOffset = 0 // A stale offset could make the table look drained.
 			return pollResult{}, err
 		}
 		f.recordFirstOffset(first)

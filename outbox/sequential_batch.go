@@ -118,12 +118,11 @@ func (f *sequentialForwarder) publishMessage(ctx context.Context, lease *batchLe
 // renewOrRelease renews the lease during a slow call to the publisher. Once the renewals are used
 // up, it assumes that the call is hanging and lets another instance take over.
 func (f *sequentialForwarder) renewOrRelease(ctx context.Context, lease *batchLease, renewals int) {
-	switch {
-	case renewals < maxRenewals:
+	if renewals < maxRenewals {
 		f.setLeaseExpiry(ctx, lease, leaseDuration)
-	case renewals == maxRenewals:
-		f.releaseBatch(ctx, lease)
+		return
 	}
+	f.releaseBatch(ctx, lease)
 }
 
 // isDeleted reports whether a message is known to have left the table, because another instance
@@ -150,8 +149,8 @@ func (f *sequentialForwarder) recordPublishFailure(offset int64, err error) {
 	f.brokerFailures.record(messageError{offset: offset, err: err})
 }
 
-// releaseBatch deletes the messages published so far and releases the lease. It can run twice
-// for a batch whose publisher hangs.
+// releaseBatch deletes the messages published so far and releases the lease. It runs
+// repeatedly while the publisher hangs, which retries a failed deletion.
 func (f *sequentialForwarder) releaseBatch(ctx context.Context, lease *batchLease) {
 	if len(f.published) > 0 {
 		// Deleting the batch's first message also releases the lease.
@@ -163,8 +162,8 @@ func (f *sequentialForwarder) releaseBatch(ctx context.Context, lease *batchLeas
 	lease.isReleased = true
 }
 
-// deletePublished deletes the published messages without leasing more. If that fails, the next pass
-// tries again and reports the error.
+// deletePublished deletes the published messages without leasing more. If that fails, they stay
+// listed for the next attempt.
 func (f *sequentialForwarder) deletePublished(ctx context.Context) {
 	if len(f.published) == 0 {
 		return
@@ -172,7 +171,11 @@ func (f *sequentialForwarder) deletePublished(ctx context.Context) {
 
 	graceCtx, cancel := withShutdownGrace(ctx)
 	defer cancel()
-	_ = f.deletePublishedThen(graceCtx, func(*sql.Conn) error { return nil })
+
+	err := f.deletePublishedThen(graceCtx, func(*sql.Conn) error { return nil })
+	if err != nil && ctx.Err() == nil {
+		f.databaseFailures.record(err)
+	}
 
 	// Another attempt on the way out would start the grace period over.
 	if graceCtx.Err() != nil {

@@ -240,6 +240,28 @@ func TestShutdownWaitsForNoLaterMessage(t *testing.T) {
 	})
 }
 
+// The last poll sees only the later message, and is then rolled back.
+func TestShutdownWarnsIfItsLastDeleteFails(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, broker, log := setup(t), newBroker(), logtest.Default()
+		broker.refuse = func(*message.Message) error {
+			s.storeQuietly(t, "later")
+			return nil
+		}
+		publisher := s.openPublisher(t, broker, order)
+		publisher.Start(t.Context(), nil)
+		pass(0)
+		s.storeQuietly(t, "first")
+		defer s.failCommitsOfDeletes(t)()
+		earlier := len(log.With(s.schema, "WARN", "messages stay"))
+
+		require.NoError(t, publisher.Shutdown())
+
+		require.Len(t, log.With(s.schema, "WARN", "messages stay"), earlier+1)
+	})
+}
+
 // A scan finds a backlog while the last message of the drain is in flight, so the next polls all
 // have a run to start.
 func TestShutdownWaitsForNoLaterBacklog(t *testing.T) {

@@ -33,6 +33,8 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"KeyGoesToAHealthyInstance/hangs":          simulated(testKeyGoesToAHealthyInstance("hangs")),
 		"CommitWakesTheForwarder/total":            testCommitWakesTheForwarder(outbox.WithKey(nil)),
 		"CommitWakesTheForwarder/keyed":            testCommitWakesTheForwarder(ByLetter),
+		"EmptyPassLeavesTheLeaseFree/total":        testEmptyPassLeavesTheLeaseFree(outbox.WithKey(nil)),
+		"EmptyPassLeavesTheLeaseFree/keyed":        testEmptyPassLeavesTheLeaseFree(ByLetter),
 		"ShutdownForwardsTheRest/total":            simulated(testShutdownForwardsTheRest(outbox.WithKey(nil))),
 		"ShutdownForwardsTheRest/keyed":            simulated(testShutdownForwardsTheRest(ByLetter)),
 		"IsListed":                                 testIsListed,

@@ -43,6 +43,35 @@ func testCommitWakesTheForwarder(key outbox.Option) func(t *testing.T, d dbtest.
 	}
 }
 
+// The first handler's message is gone before its instance looks, as if another had forwarded it.
+func testEmptyPassLeavesTheLeaseFree(key outbox.Option) func(t *testing.T, d dbtest.Driver) {
+	return func(t *testing.T, d dbtest.Driver) {
+		d.Simulate(t, func(t *testing.T) {
+			db, schema := d.Empty(t, 4)
+			store, broker := sqltest.Open(t, db, d.Dialect, schema), NewBroker()
+			first, second := Open(t, db, key), Open(t, db, key)
+			Forward(t, first, broker)
+			Forward(t, second, broker)
+			synctest.Wait()
+			require.NoError(t, dbtest.Deliver(t, store, func(ctx context.Context, tx *sql.Tx) error {
+				require.NoError(t, first.Publish("labels", message.NewMessageWithContext(ctx, "a1", nil)))
+				_, err := tx.ExecContext(ctx, "delete from "+defaultTable)
+				return err
+			}))
+			synctest.Wait()
+
+			// Deliver always uses the same event ID.
+			dbtest.ExecuteAll(t, db, "delete from idempotency_claim")
+			require.NoError(t, dbtest.Deliver(t, store, func(ctx context.Context, _ *sql.Tx) error {
+				return second.Publish("labels", message.NewMessageWithContext(ctx, "b1", nil))
+			}))
+
+			synctest.Wait()
+			require.Len(t, broker.Messages, 1)
+		})
+	}
+}
+
 func testShutdownForwardsTheRest(key outbox.Option) func(t *testing.T, db *sql.DB) {
 	return func(t *testing.T, db *sql.DB) {
 		box, broker, log, uuids := Open(t, db), NewBroker(), &logtest.Log{}, Numbered("ab", 60)
