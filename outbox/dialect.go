@@ -89,9 +89,10 @@ type leaseDialect interface {
 	// ttl of zero releases the lease.
 	setLeaseExpiry(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error
 
-	// acquireOrRenewLease takes or renews the lease for owner, and reports whether owner now has
-	// it.
-	acquireOrRenewLease(ctx context.Context, q querier, owner int64) (bool, error)
+	// acquireOrRenewLease takes or renews the lease for owner, and returns a range that covers the
+	// waiting messages and ends at the last one. It takes no lease and returns an empty range if
+	// another instance has the lease, or if there are no messages.
+	acquireOrRenewLease(ctx context.Context, q querier, owner int64) (offsetRange, error)
 
 	// releaseLease releases the lease if owner has it. On MySQL and SQLite, owner may also be a
 	// batch's first offset.
@@ -116,4 +117,16 @@ func nextBatchOffsets(ctx context.Context, d dialect, q querier, maxOffset int64
 		return nil, err
 	}
 	return offsetsWithin(entries, maxBatchMessages, maxBatchBytes), nil
+}
+
+// offsetsUpToLast returns the range of all offsets up to the table's last message.
+func offsetsUpToLast(ctx context.Context, d dialect, q querier) (offsetRange, error) {
+	last, err := d.lastOffset(ctx, q)
+	if err != nil || last == 0 {
+		return offsetRange{}, err
+	}
+
+	waiting := allOffsets()
+	waiting.last.Int64 = last
+	return waiting, nil
 }

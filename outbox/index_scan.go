@@ -67,17 +67,15 @@ func (idx *index) timeToNextScan() time.Duration {
 	return time.Until(idx.scan.startAt)
 }
 
-// readStep reads the next step of the scan, without changing the index.
-func (idx *index) readStep(ctx context.Context, d dialect, q querier) (*scanStep, error) {
+// readStep reads the next step of the scan, without changing the index. A new scan covers the range
+// waiting.
+func (idx *index) readStep(ctx context.Context, d dialect, q querier, waiting offsetRange) (*scanStep, error) {
 	step := &scanStep{scan: idx.scan}
 
 	if !step.scan.hasStarted() {
 		step.scan.startAt = time.Now()
-		last, err := d.lastOffset(ctx, q)
-		if err != nil {
-			return nil, err
-		}
-		step.scan.last = last
+		step.scan.after = waiting.beforeFirst()
+		step.scan.last = waiting.last.Int64
 	}
 	if idx.isFull() {
 		step.scan.skipsNew = true

@@ -6,25 +6,22 @@ import (
 	"time"
 )
 
-// updateLease tries to take or renew the lease if messages are waiting, and reports whether that
-// succeeded. If the table is empty or another instance has taken over, it releases any lease left
-// from an earlier poll.
-func (f *keyedForwarder) updateLease(ctx context.Context, conn *sql.Conn) (bool, error) {
+// updateLease tries to take or renew the lease, and returns the range of the waiting messages. If
+// the table is empty or another instance has taken over, it releases any lease left from an earlier
+// poll and returns an empty range.
+func (f *keyedForwarder) updateLease(ctx context.Context, conn *sql.Conn) (offsetRange, error) {
 	if f.tableState == tableHasMessages {
-		acquired, err := f.outbox.dialect.acquireOrRenewLease(ctx, conn, f.owner)
-		if err != nil {
-			return false, err
-		}
-		if acquired {
-			return true, nil
+		waiting, err := f.outbox.dialect.acquireOrRenewLease(ctx, conn, f.owner)
+		if err != nil || !waiting.isEmpty() {
+			return waiting, err
 		}
 	}
 
 	hadLease := f.hasLease()
 	if hadLease {
-		return false, f.outbox.dialect.releaseLease(ctx, conn, f.owner)
+		return offsetRange{}, f.outbox.dialect.releaseLease(ctx, conn, f.owner)
 	}
-	return false, nil
+	return offsetRange{}, nil
 }
 
 // hasLease reports whether this instance had the lease after its last successful poll and hasn't

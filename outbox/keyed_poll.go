@@ -34,10 +34,9 @@ func (f *keyedForwarder) poll(ctx context.Context, isPass bool) (pollResult, err
 	wasIdle := f.tableState == tableEmpty && len(f.published) == 0
 	switch {
 	case isPass && f.pacer.followsCommit && !f.isDraining():
-		// Another instance may have forwarded the message already. Taking the lease on an empty table
-		// would hold up everyone's next message, while the holder can find that out in its next pass.
+		// If the message has already gone, this poll gets no lease.
 		f.tableState = tableHasMessages
-		plan.needsFirstOffset = !f.hasLease()
+		plan.needsFirstOffset = false
 
 	case wasIdle:
 		f.peek(ctx)
@@ -84,8 +83,8 @@ func (f *keyedForwarder) executePlan(ctx context.Context, conn *sql.Conn, plan p
 		f.recordFirstOffset(first)
 	}
 
-	hasLease, err := f.updateLease(ctx, conn)
-	if err != nil || !hasLease {
+	waiting, err := f.updateLease(ctx, conn)
+	if err != nil || waiting.isEmpty() {
 		return pollResult{}, err
 	}
 
@@ -95,7 +94,7 @@ func (f *keyedForwarder) executePlan(ctx context.Context, conn *sql.Conn, plan p
 
 	result := pollResult{hasLease: true, runs: plan.runs}
 	if plan.needsScanStep {
-		result.scanStep, err = f.index.readStep(ctx, f.outbox.dialect, conn)
+		result.scanStep, err = f.index.readStep(ctx, f.outbox.dialect, conn, waiting)
 		if err != nil {
 			return pollResult{}, err
 		}

@@ -40,13 +40,13 @@ func TestIndexCountsBytes(t *testing.T) {
 	x := index{scan: tableScan{last: 3}}
 	table := listed{entries: []entry{{rowID{offset: 1}, 3 << 20}, {rowID{offset: 2}, 3 << 20}, {rowID{offset: 3}, 3 << 20}}}
 
-	s, err := x.readStep(t.Context(), table, nil)
+	s, err := x.readStep(t.Context(), table, nil, offsetRange{})
 	require.NoError(t, err)
 	require.Len(t, s.newMessages, 2)
 	require.EqualValues(t, 2, s.scan.after)
 
 	x.indexed.count = 3_000_000
-	s, err = x.readStep(t.Context(), table, nil)
+	s, err = x.readStep(t.Context(), table, nil, offsetRange{})
 	require.NoError(t, err)
 	require.Empty(t, s.newMessages)
 }

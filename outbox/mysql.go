@@ -12,6 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
@@ -35,6 +36,9 @@ type mySQL struct {
 	// one makes it close the connection.
 	maxStatementBytes int
 
+	// hasMultiStatements is set if several statements can share a round trip.
+	hasMultiStatements bool
+
 	// storeLocations maps a handlertx.StoreID to its [storeLocation].
 	storeLocations *sync.Map
 }
@@ -55,6 +59,12 @@ func openMySQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
 	if isVitess {
 		return v, nil
 	}
+
+	server, err := tables.ProbeMySQL(ctx, db, m.maxStatementBytes)
+	if err != nil {
+		return nil, err
+	}
+	m.hasMultiStatements = server.HasMultiStatements()
 	return m, nil
 }
 

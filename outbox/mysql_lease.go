@@ -44,22 +44,30 @@ func (m mySQL) setLeaseExpiry(ctx context.Context, q querier, holder int64, ttl 
 	return execute(ctx, q, m.expand(query, int(ttl.Seconds()), holder))
 }
 
-func (m mySQL) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (bool, error) {
+func (m mySQL) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (offsetRange, error) {
 	const (
 		takeQuery = `update {table}_lease set held_until = utc_timestamp(6) + interval %[1]d second, message_id = %[2]d
 		where id = 1 and (message_id = %[2]d or utc_timestamp(6) >= held_until)`
 		checkQuery = "select message_id = %d from {table}_lease where id = 1"
 	)
 
+	waiting, err := offsetsUpToLast(ctx, m, q)
+	if err != nil || waiting.isEmpty() {
+		return offsetRange{}, err
+	}
+
 	if err := execute(ctx, q, m.expand(takeQuery, int(leaseDuration.Seconds()), owner)); err != nil {
-		return false, err
+		return offsetRange{}, err
 	}
 
 	// Read the holder back, since RowsAffected may not count a renewal that leaves the row
 	// unchanged.
 	var hasLease bool
-	err := q.QueryRowContext(ctx, m.expand(checkQuery, owner)).Scan(&hasLease)
-	return hasLease, err
+	err = q.QueryRowContext(ctx, m.expand(checkQuery, owner)).Scan(&hasLease)
+	if err != nil || !hasLease {
+		return offsetRange{}, err
+	}
+	return waiting, nil
 }
 
 func (m mySQL) releaseLease(ctx context.Context, q querier, holder int64) error {

@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"database/sql"
+	"strings"
 )
 
 const (
@@ -31,18 +32,26 @@ const (
 	mySQLRollback = "rollback and no chain no release"
 )
 
-func (mySQL) begin(ctx context.Context, conn *sql.Conn) error {
-	return execute(ctx, conn,
+func (m mySQL) begin(ctx context.Context, conn *sql.Conn) error {
+	return m.executeTogether(ctx, conn,
 		mySQLOverrideSettings,
 		"set transaction isolation level read committed",
 		"start transaction",
 	)
 }
 
-func (mySQL) commit(ctx context.Context, conn *sql.Conn) error {
-	return execute(ctx, conn, mySQLCommit, mySQLRestoreSettings)
+func (m mySQL) commit(ctx context.Context, conn *sql.Conn) error {
+	return m.executeTogether(ctx, conn, mySQLCommit, mySQLRestoreSettings)
 }
 
 func (mySQL) rollback(ctx context.Context, conn *sql.Conn) error {
 	return execute(ctx, conn, mySQLRollback, mySQLRestoreSettings)
+}
+
+// executeTogether is like [execute], but takes a single round trip if the connection allows it.
+func (m mySQL) executeTogether(ctx context.Context, conn *sql.Conn, statements ...string) error {
+	if m.hasMultiStatements {
+		return execute(ctx, conn, strings.Join(statements, ";\n"))
+	}
+	return execute(ctx, conn, statements...)
 }

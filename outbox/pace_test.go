@@ -159,6 +159,24 @@ func TestSteadyTrafficTakesOneTransactionPerPass(t *testing.T) {
 	})
 }
 
+func TestStatementsOfASteadyPass(t *testing.T) {
+	t.Parallel()
+	for want, order := range map[int64]outbox.Option{6: outbox.WithKey(nil), 8: byPayload} {
+		pgtest.Simulate(t, func(t *testing.T) {
+			s, broker, trace := setup(t), newBroker(), &tracer{}
+			s.traced(t, trace, order).forward(t, broker)
+			s.keepBusy(t, broker)
+			trace.statements.Store(0)
+
+			s.publish(t, "a", "b")
+			pass(outbox.PassInterval)
+
+			require.Len(t, broker.messages, 2)
+			require.Equal(t, want, trace.statements.Load())
+		})
+	}
+}
+
 func TestStoppingBetweenPassesDeletesTheLastBatch(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, order outbox.Option) {

@@ -292,7 +292,7 @@ func (p postgreSQL) list(ctx context.Context, q querier, after, last int64, limi
 		if err != nil || waiting.isEmpty() {
 			return nil, err
 		}
-		after = max(waiting.first.Int64, 1) - 1
+		after = waiting.beforeFirst()
 		last = min(last, waiting.last.Int64)
 	}
 

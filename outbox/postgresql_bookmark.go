@@ -77,6 +77,12 @@ func (r offsetRange) isEmpty() bool {
 	return !r.first.Valid
 }
 
+// beforeFirst returns the offset after which [dialect.list] has to start. The outbox only creates
+// positive offsets.
+func (r offsetRange) beforeFirst() int64 {
+	return max(r.first.Int64, 1) - 1
+}
+
 // bookmarker keeps the [bookmark] for one table. It's safe for concurrent use, since an older
 // bookmark that replaces a newer one only makes the next poll read more rows.
 type bookmarker struct {

@@ -103,7 +103,7 @@ func (p postgreSQL) setMovedLeaseExpiry(ctx context.Context, q querier, firstOff
 
 // acquireOrRenewLease puts the lease on the first message, where takeBatch will see it. Messages
 // that used to be first keep their copy of the lease until it's released or they're deleted.
-func (p postgreSQL) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (bool, error) {
+func (p postgreSQL) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (offsetRange, error) {
 	// The query updates nothing if any of the first $2 messages is leased to someone other than $3.
 	const query = `with next as (
 		select "offset", metadata from {table} where "offset" between cast($4 as bigint) and cast($5 as bigint)
@@ -115,17 +115,26 @@ func (p postgreSQL) acquireOrRenewLease(ctx context.Context, q querier, owner in
 	// Wait for the lock, or the owner would lose its lease whenever another instance happened to be
 	// polling.
 	if _, err := q.ExecContext(ctx, pgLockQuery, p.table); err != nil {
-		return false, err
+		return offsetRange{}, err
 	}
 
 	waiting, err := p.searchRange(ctx, q)
 	if err != nil || waiting.isEmpty() {
-		return false, err
+		return offsetRange{}, err
 	}
 
 	ownerText := strconv.FormatInt(owner, 10)
-	return execAffected(ctx, q, p.expand(query),
+	hasLease, err := execAffected(ctx, q, p.expand(query),
 		leaseDuration.Seconds(), maxBatchMessages, ownerText, waiting.first, waiting.last)
+	if err != nil || !hasLease {
+		return offsetRange{}, err
+	}
+
+	// Without bookmarks, the search range has no end.
+	if p.bookmarks == nil {
+		return offsetsUpToLast(ctx, p, q)
+	}
+	return waiting, nil
 }
 
 func (p postgreSQL) releaseLease(ctx context.Context, q querier, owner int64) error {

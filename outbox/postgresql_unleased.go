@@ -50,8 +50,12 @@ func (postgreSQLUnleased) setLeaseExpiry(context.Context, querier, int64, time.D
 }
 
 // acquireOrRenewLease succeeds for any owner, as long as the table isn't empty.
-func (p postgreSQLUnleased) acquireOrRenewLease(ctx context.Context, q querier, _ int64) (bool, error) {
-	return p.lockFirstRow(ctx, q)
+func (p postgreSQLUnleased) acquireOrRenewLease(ctx context.Context, q querier, _ int64) (offsetRange, error) {
+	hasMessages, err := p.lockFirstRow(ctx, q)
+	if err != nil || !hasMessages {
+		return offsetRange{}, err
+	}
+	return offsetsUpToLast(ctx, p, q)
 }
 
 func (postgreSQLUnleased) releaseLease(context.Context, querier, int64) error {

@@ -52,19 +52,24 @@ func (s *sqlite) setLeaseExpiry(ctx context.Context, q querier, firstOffset int6
 	return s.execWrite(ctx, q, query, int(ttl.Seconds()), firstOffset)
 }
 
-func (s *sqlite) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (bool, error) {
+func (s *sqlite) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (offsetRange, error) {
 	state, err := s.readLease(ctx, q, owner)
 	if err != nil || state == leaseHeld {
-		return false, err
-	}
-	if err := s.requireWriteLock(q, state); err != nil {
-		return false, err
+		return offsetRange{}, err
 	}
 
-	if err := s.writeLease(ctx, q, owner); err != nil {
-		return false, err
+	waiting, err := offsetsUpToLast(ctx, s, q)
+	if err != nil || waiting.isEmpty() {
+		return offsetRange{}, err
 	}
-	return true, nil
+
+	if err := s.requireWriteLock(q, state); err != nil {
+		return offsetRange{}, err
+	}
+	if err := s.writeLease(ctx, q, owner); err != nil {
+		return offsetRange{}, err
+	}
+	return waiting, nil
 }
 
 func (s *sqlite) releaseLease(ctx context.Context, q querier, holder int64) error {

@@ -289,18 +289,21 @@ func TestMySQLOutbox(t *testing.T) {
 	// Handlers may wait longer than the outbox.
 	t.Run("LeavesTheSettingsOfASession", func(t *testing.T) {
 		t.Parallel()
-		db := dbtest.OpenDB(t, "mysql", dbtest.MySQLConfig(t, "lock_wait_timeout=1234&wait_timeout=2345").FormatDSN(), 1)
-		box := outboxtest.Open(t, db)
-		_, err := db.ExecContext(t.Context(), "set completion_type = 1")
-		require.NoError(t, err)
+		for _, options := range []string{"multiStatements=false", "multiStatements=true"} {
+			config := dbtest.MySQLConfig(t, options+"&lock_wait_timeout=1234&wait_timeout=2345")
+			db := dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1)
+			box := outboxtest.Open(t, db)
+			_, err := db.ExecContext(t.Context(), "set completion_type = 1")
+			require.NoError(t, err)
 
-		require.Zero(t, outboxtest.Backlog(t, box))
+			require.Zero(t, outboxtest.Backlog(t, box))
 
-		var lock, wait int
-		require.NoError(t, db.QueryRowContext(t.Context(), "select @@lock_wait_timeout, @@wait_timeout").Scan(&lock, &wait))
-		require.Equal(t, []int{1234, 2345}, []int{lock, wait})
-		_, err = db.ExecContext(t.Context(), "set transaction read write")
-		require.NoError(t, err, "a transaction is still open")
+			var lock, wait int
+			require.NoError(t, db.QueryRowContext(t.Context(), "select @@lock_wait_timeout, @@wait_timeout").Scan(&lock, &wait))
+			require.Equal(t, []int{1234, 2345}, []int{lock, wait}, options)
+			_, err = db.ExecContext(t.Context(), "set transaction read write")
+			require.NoError(t, err, "a transaction is still open with %s", options)
+		}
 	})
 
 	t.Run("LogsALockedTable", func(t *testing.T) {

@@ -64,3 +64,20 @@ func TestPublishTakesOneRoundTrip(t *testing.T) {
 	require.EqualValues(t, 2, trips[0], "the first event looks up its server")
 	require.EqualValues(t, 1, slices.Min(trips))
 }
+
+// Backlog runs one query, in a transaction like those of the forwarder.
+func TestRoundTripsOfAnOutboxTransaction(t *testing.T) {
+	t.Parallel()
+	for options, want := range map[string]int64{"multiStatements=true": 3, "multiStatements=false": 6} {
+		t.Run(options, func(t *testing.T) {
+			t.Parallel()
+			var w wire
+			box := outboxtest.Open(t, w.open(t, options, 4).Pool)
+			before := w.requests.Load()
+
+			require.Zero(t, outboxtest.Backlog(t, box))
+
+			require.Equal(t, want, w.requests.Load()-before)
+		})
+	}
+}

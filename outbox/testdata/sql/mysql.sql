@@ -47,6 +47,9 @@ select count(*), coalesce(sum(size), 0) from (select size from `shop`.idempotenc
 alter table `shop`.idempotency_outbox modify size integer default (length(envelope));
 
 -- New
+do 1; do 1;
+
+-- New
 select @@hostname, @@port, @@server_id limit 1;
 
 -- New
@@ -73,11 +76,7 @@ delete from `shop`.idempotency_outbox where id = 0;
 -- begin
 set @idempotency_lock_wait = @@lock_wait_timeout, @idempotency_wait = @@wait_timeout, @idempotency_safe = @@sql_safe_updates,
 	lock_wait_timeout = 5, wait_timeout = 10, sql_safe_updates = 0, timestamp = default;
-
--- begin
 set transaction isolation level read committed;
-
--- begin
 start transaction;
 
 -- first
@@ -142,9 +141,10 @@ select last_insert_id(), max(id) from `shop`.idempotency_outbox limit 1;
 
 -- commit
 commit and no chain no release;
-
--- commit
 set lock_wait_timeout = @idempotency_lock_wait, wait_timeout = @idempotency_wait, sql_safe_updates = @idempotency_safe;
 
 -- rollback
 rollback and no chain no release;
+
+-- rollback
+set lock_wait_timeout = @idempotency_lock_wait, wait_timeout = @idempotency_wait, sql_safe_updates = @idempotency_safe;
