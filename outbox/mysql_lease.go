@@ -51,11 +51,6 @@ func (m mySQL) acquireOrRenewLease(ctx context.Context, q querier, owner int64) 
 		checkQuery = "select message_id = %d from {table}_lease where id = 1"
 	)
 
-	waiting, err := offsetsUpToLast(ctx, m, q)
-	if err != nil || waiting.isEmpty() {
-		return offsetRange{}, err
-	}
-
 	if err := execute(ctx, q, m.expand(takeQuery, int(leaseDuration.Seconds()), owner)); err != nil {
 		return offsetRange{}, err
 	}
@@ -63,11 +58,17 @@ func (m mySQL) acquireOrRenewLease(ctx context.Context, q querier, owner int64) 
 	// Read the holder back, since RowsAffected may not count a renewal that leaves the row
 	// unchanged.
 	var hasLease bool
-	err = q.QueryRowContext(ctx, m.expand(checkQuery, owner)).Scan(&hasLease)
+	err := q.QueryRowContext(ctx, m.expand(checkQuery, owner)).Scan(&hasLease)
 	if err != nil || !hasLease {
 		return offsetRange{}, err
 	}
-	return waiting, nil
+
+	// Reading the range last lets this pass take the messages that were committed in the meantime.
+	waiting, err := offsetsUpToLast(ctx, m, q)
+	if err != nil || !waiting.isEmpty() {
+		return waiting, err
+	}
+	return offsetRange{}, m.releaseLease(ctx, q, owner)
 }
 
 func (m mySQL) releaseLease(ctx context.Context, q querier, holder int64) error {
