@@ -85,7 +85,9 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 		cfg.log().WarnContext(ctx, text, "table", p.table, "err", err)
 	}
 
-	p.checkSequenceCache(ctx, db, cfg.log())
+	if err := p.checkSequenceCache(ctx, db, cfg.log()); err != nil {
+		return nil, err
+	}
 
 	if cannotLease {
 		const text = "idempotency: outbox cannot take its lease, so each instance may publish each message; " +
@@ -96,26 +98,32 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 	return p, nil
 }
 
-// checkSequenceCache logs a mistake if each session draws its offsets from a block of its own.
-func (p postgreSQL) checkSequenceCache(ctx context.Context, db *sql.DB, log *slog.Logger) {
+// checkSequenceCache logs a mistake if each session draws its offsets from a block of its own. It
+// returns an error only if the database is unavailable.
+func (p postgreSQL) checkSequenceCache(ctx context.Context, db *sql.DB, log *slog.Logger) error {
 	const query = `select name from pg_get_serial_sequence($1, 'offset') name
 		join pg_sequence on seqrelid = to_regclass(name) where seqcache > 1`
 
 	var sequence string
-	err := db.QueryRowContext(ctx, query, p.table).Scan(&sequence)
-	if errors.Is(err, sql.ErrNoRows) {
-		return
-	}
-	if err != nil {
+	err := tables.TryOptional(ctx, db, func() error {
+		return db.QueryRowContext(ctx, query, p.table).Scan(&sequence)
+	})
+
+	switch {
+	case errors.Is(err, tables.ErrUnavailable):
+		return err
+	case errors.Is(err, sql.ErrNoRows):
+		// The sequence has no cache.
+	case err != nil:
 		const text = "idempotency: outbox can't check its sequence; make sure that it has CACHE 1, " +
 			"or messages will be sent out of order"
 		log.WarnContext(ctx, text, "table", p.table, "err", err)
-		return
+	default:
+		text := "idempotency: the outbox's sequence has a cache, so messages are sent out of order; " +
+			"run: alter sequence " + sequence + " cache 1"
+		log.ErrorContext(ctx, logs.RecordMistake(logs.OutboxSequenceCache, text), "table", p.table)
 	}
-
-	text := "idempotency: the outbox's sequence has a cache, so messages are sent out of order; " +
-		"run: alter sequence " + sequence + " cache 1"
-	log.ErrorContext(ctx, logs.RecordMistake(logs.OutboxSequenceCache, text), "table", p.table)
+	return nil
 }
 
 func (p postgreSQL) tableName() string {
