@@ -12,8 +12,8 @@ import (
 // errNoTx is [idempotency.ErrNoTx] with advice for the outbox, where the usual mistake is to
 // publish a new message without setting its context.
 var errNoTx = fmt.Errorf(
-	"%w; call msg.SetContext with the handler's context or with outbox.InTx, "+
-		"and check that Install protects the handler",
+	"%w; pass the handler's context (or a context from outbox.InTx) to msg.SetContext, "+
+		"and make sure the handler is protected by Install",
 	idempotency.ErrNoTx,
 )
 

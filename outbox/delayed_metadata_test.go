@@ -125,7 +125,7 @@ func TestRejectedDelayedMessageIsNamedUntilItIsDeleted(t *testing.T) {
 
 		s.exec(t, "delete from {table}_delayed where id in (1)")
 		pass(3 * time.Second)
-		require.Len(t, publisher.log.With("outbox goes on"), 1)
+		require.Len(t, publisher.log.With("outbox has recovered"), 1)
 	})
 }
 

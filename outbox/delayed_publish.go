@@ -19,7 +19,7 @@ import (
 const ownTxTimeout = 30 * time.Second
 
 var errDelayWithoutContext = errors.New("a handler's delayed message needs the handler's context; " +
-	"call SetContext, or use CopyWithContext instead of Copy")
+	"pass that context to msg.SetContext, or copy the message with CopyWithContext instead of Copy")
 
 // checkDelay returns when a message is due, or an error if it can't be delayed. It returns the zero
 // time if the outbox shouldn't hold the message back.
@@ -52,7 +52,7 @@ func (o *Outbox) checkDelay(topic string, msg *message.Message) (time.Time, erro
 
 	if id, isOwn := handlerctx.Origin(msg.Context()).OwnEventID(topic, msg); isOwn {
 		return time.Time{}, fmt.Errorf("handler delayed its own event %q to its own topic, "+
-			"where it would be skipped as a duplicate; give the message a new event ID with OutgoingID", id)
+			"where the delayed copy would be skipped as a duplicate; use OutgoingID to give the copy a new event ID", id)
 	}
 	return dueAt, nil
 }
@@ -106,7 +106,8 @@ func (o *Outbox) storeInOwnTx(ctx context.Context, messages []encodedMessage) er
 		return chunks.flush()
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("store a delayed message: %w; if a handler published it, give it the handler's context", err)
+		return fmt.Errorf("timed out trying to store a delayed message: %w; "+
+			"if you're publishing from a handler, pass the handler's context to msg.SetContext", err)
 	}
 	return err
 }
@@ -115,7 +116,7 @@ func (o *Outbox) storeInOwnTx(ctx context.Context, messages []encodedMessage) er
 func (o *Outbox) insertDelayed(ctx context.Context, tx any, messages []encodedMessage) error {
 	loc, err := o.delayed.insert(ctx, tx, messages)
 	if err != nil {
-		return fmt.Errorf("store a message in %s for WithDelays: %w", o.delayed.tableName(), err)
+		return fmt.Errorf("insert delayed message into %s: %w", o.delayed.tableName(), err)
 	}
 
 	o.checkLocation(ctx, loc)

@@ -303,7 +303,7 @@ func TestDelayWithoutContextDoesNotWaitForItsOwnHandlerForever(t *testing.T) {
 
 		err = publisher.Publish("labels", reminder(context.Background(), time.Hour))
 
-		require.ErrorContains(t, err, "give it the handler's context")
+		require.ErrorContains(t, err, "if you're publishing from a handler, pass the handler's context")
 	})
 }
 
@@ -402,7 +402,7 @@ func TestDelayedMessageIsStoredDuringAShutdown(t *testing.T) {
 
 		require.NoError(t, publisher.Publish("labels", reminder(ctx, time.Hour)))
 		require.Equal(t, 1, s.delayed(t))
-		require.Len(t, publisher.log.With("does not forward"), 1)
+		require.Len(t, publisher.log.With("isn't forwarding"), 1)
 	})
 }
 

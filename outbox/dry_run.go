@@ -146,8 +146,9 @@ func (o *Outbox) checkSequence(ctx context.Context, tx *sql.Tx, highestBefore in
 	}
 
 	if highestAfter == highestBefore {
-		const text = "idempotency: outbox has a sequence that is behind, so new messages overtake those that wait; " +
-			"raise it above the highest number with setval"
+		const text = "idempotency: outbox has a sequence that is behind the highest message number in its table, " +
+			"so new messages will be sent ahead of older ones; " +
+			"advance the sequence with setval (see docs/tables.md#move-the-database)"
 		logs.To(o.logger).ErrorContext(ctx, text, "table", o.table, "highest_number", highestBefore)
 	}
 	return nil

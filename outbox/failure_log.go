@@ -23,18 +23,23 @@ const (
 // Each of these log lines describes a problem and its fix. If a particular message has failed,
 // writeFailure continues the sentence with the command that discards it.
 const (
-	databaseFailureText = "outbox cannot use its table; repair the database"
+	databaseFailureText = "outbox cannot use its table, so this instance isn't forwarding messages; " +
+		"fix the logged database error"
 
-	delayedFailureText = "outbox cannot use its table of delayed messages, so they will be late; repair the database"
+	delayedFailureText = "outbox cannot use its table of delayed messages, so those messages will be sent late; " +
+		"fix the logged database error"
 
-	rejectedDelayText = "the outbox table rejects some delayed messages, and later ones are overtaking them; " +
-		"change the table to accept them, or delete their rows as docs/reference/outbox.md#rejected-delayed-messages describes"
+	rejectedDelayText = "the outbox table rejects some delayed messages, so later messages are being sent ahead of them; " +
+		"change the outbox table to accept the rejected messages, or delete them from the delayed messages table " +
+		"(see docs/reference/outbox.md#rejected-delayed-messages)"
 
-	sequentialFailureText = "outbox cannot publish its next message, and all its topics wait until an instance can; " +
-		"repair the broker"
+	sequentialFailureText = "outbox cannot publish its next message, " +
+		"and later messages on every topic will be blocked until that message is sent; " +
+		"fix the problem in the logged error (see docs/guides/operate.md#stuck-outboxes)"
 
-	keyedFailureText = "outbox cannot publish a message, and its ordering key waits until an instance can; " +
-		"repair the broker"
+	keyedFailureText = "outbox cannot publish a message, " +
+		"and later messages with the same ordering key will be blocked until that message is sent; " +
+		"fix the problem in the logged error (see docs/guides/operate.md#stuck-outboxes)"
 )
 
 // failureLog is where a forwarder's failure trackers write. They share it so that the latest log
@@ -56,7 +61,7 @@ func (l *failureLog) writeFailure(text string, err error) {
 
 	var msgErr messageError
 	if errors.As(err, &msgErr) {
-		text += fmt.Sprintf(", or if it can never take this message, run: idempotency discard-outbox %s %d",
+		text += fmt.Sprintf(", or if the message can never be sent, discard it with: idempotency discard-outbox %s %d",
 			name, msgErr.offset)
 		fields["number"] = msgErr.offset
 	}
@@ -66,7 +71,7 @@ func (l *failureLog) writeFailure(text string, err error) {
 
 func (l *failureLog) writeRecovery(after time.Duration) {
 	l.lastError = ""
-	l.logger.Info("idempotency: outbox goes on", watermill.LogFields{
+	l.logger.Info("idempotency: outbox has recovered from an earlier failure", watermill.LogFields{
 		"table": l.table,
 		"after": after.Round(time.Second),
 	})

@@ -67,8 +67,8 @@ func (idx *index) timeToNextScan() time.Duration {
 	return time.Until(idx.scan.startAt)
 }
 
-// readStep reads the next step of the scan, without changing the index. A new scan covers the range
-// waiting.
+// readStep reads the next step of the scan without changing the index. If no scan is in progress, it
+// starts one over the offsets in waiting, the range that holds the messages still to be forwarded.
 func (idx *index) readStep(ctx context.Context, d dialect, q querier, waiting offsetRange) (*scanStep, error) {
 	step := &scanStep{scan: idx.scan}
 

@@ -184,7 +184,8 @@ func (f *keyedForwarder) logKeyPanic(msg *message.Message, recovered any) {
 	f.hasLoggedKeyPanic = true
 
 	text := logs.RecordMistake(logs.OutboxKeyPanic,
-		"idempotency: the function of outbox.WithKey panicked, so such messages share one ordering key; repair it")
+		"idempotency: the function of outbox.WithKey panicked, so such messages share one ordering key; "+
+			"fix the WithKey callback, because any message that makes it panic may be sent out of order")
 	err := fmt.Errorf("message %s: %v\n%s", msg.UUID, recovered, debug.Stack())
 	f.logger.Error(text, err, watermill.LogFields{"table": f.outbox.table})
 }

@@ -71,7 +71,8 @@ func (f *keyedForwarder) reportIfHung(r *run) {
 func (f *keyedForwarder) checkBrokerHealth() {
 	allRunsHang := len(f.runs) == maxRuns && time.Since(f.lastRunStart()) >= leaseDuration
 	if allRunsHang {
-		f.recordPublishFailure(fmt.Errorf("%d calls of the publisher have not returned", maxRuns))
+		f.recordPublishFailure(fmt.Errorf(
+			"all %d concurrent calls to the broker's publisher are hanging, so every ordering key is blocked", maxRuns))
 		return
 	}
 

@@ -83,7 +83,8 @@ func (o *Outbox) logIfUnknownLocation(ctx context.Context, loc location, logger 
 	}
 
 	text := logs.RecordMistake(logs.OutboxDatabase,
-		"idempotency: outbox stored messages in another database; start a Publisher on that database")
+		"idempotency: outbox stored messages in another database, which this process isn't forwarding from; "+
+			"the messages won't be sent unless you start a Publisher on that database, in this process or another")
 	logs.To(logger).ErrorContext(ctx, text,
 		"table", o.table, "database", loc.database, "server", loc.server, "err", err)
 }

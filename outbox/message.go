@@ -59,7 +59,7 @@ type encodedMessage struct {
 // encodeMessage validates and encodes msg. It gives msg a UUID if it has none.
 func (o *Outbox) encodeMessage(topic string, msg *message.Message, dueAt time.Time) (encodedMessage, error) {
 	if topic == "" {
-		return encodedMessage{}, errors.New("the topic is empty")
+		return encodedMessage{}, errors.New("topic must not be empty")
 	}
 	if msg.UUID == "" {
 		msg.UUID = watermill.NewUUID()
@@ -67,7 +67,8 @@ func (o *Outbox) encodeMessage(topic string, msg *message.Message, dueAt time.Ti
 
 	// The JSON encoder would silently replace invalid bytes.
 	if !event.HasValidUTF8(topic, msg) {
-		return encodedMessage{}, fmt.Errorf("topic, UUID or metadata of message %q is not UTF-8; encode it", msg.UUID)
+		return encodedMessage{}, fmt.Errorf("message %q has a topic, UUID or metadata that is not UTF-8; "+
+			"encode binary values as text, for example with base64", msg.UUID)
 	}
 
 	encoded, err := json.Marshal(outboxes.Envelope{

@@ -87,7 +87,8 @@ func inspectMySQL(ctx context.Context, db *sql.DB, cfg config) (m mySQL, isMigra
 	case code == sqlstate.NoTable, code == sqlstate.NoDatabase, errors.Is(err, sql.ErrNoRows):
 		return m, false, nil
 	case isLeaseMissingFromVSchema(err):
-		err = fmt.Errorf("%w: %w; add it and %s to the VSchema", idempotency.ErrSetup, err, cfg.migrationSet.Table)
+		err = fmt.Errorf("%w: %w; add %s and its lease table to the VSchema (see docs/guides/vitess.md#outbox-on-vitess)",
+			idempotency.ErrSetup, err, cfg.migrationSet.Table)
 		return mySQL{}, false, err
 	case err != nil:
 		return mySQL{}, false, err
@@ -116,7 +117,7 @@ func (m mySQL) insert(ctx context.Context, tx any, envelopes [][]byte) (location
 func asMySQLTx(tx any) (*sql.Tx, error) {
 	sqlTx, ok := tx.(*sql.Tx)
 	if !ok {
-		return nil, fmt.Errorf("%w; want a *sql.Tx on MySQL, not a %T", idempotency.ErrNoTx, tx)
+		return nil, fmt.Errorf("%w; the outbox needs a *sql.Tx on MySQL, got %T", idempotency.ErrNoTx, tx)
 	}
 	return sqlTx, nil
 }
@@ -154,7 +155,8 @@ func (m mySQL) runInsert(ctx context.Context, q querier, query string) error {
 	if len(query) > m.maxStatementBytes {
 		// The payload is base64-encoded in the envelope and again here, which nearly doubles its
 		// size.
-		err := errors.New("the message takes more than half of max_allowed_packet of the server; raise it")
+		err := errors.New("the message is larger than half of the server's max_allowed_packet, so it can't be stored; " +
+			"raise max_allowed_packet and restart your service")
 		return invalidMessageError{err: err}
 	}
 

@@ -59,8 +59,10 @@ func migrateMySQL(ctx context.Context, db *sql.DB, cfg config) error {
 		return err
 	}
 	if err != nil {
-		const text = "idempotency: MySQL may refuse a dump of the outbox; " +
-			"run outbox.Migrate again, or execute the statement"
+		const text = "idempotency: outbox postponed an optional upgrade of its table, " +
+			"so MySQL may be unable to restore a mariadb-dump backup of that table; " +
+			"run outbox.Migrate again later, or run the logged statement yourself " +
+			"(see docs/reference/outbox.md#mysql-and-mariadb)"
 		cfg.log().WarnContext(ctx, text, "statement", m.expand(mySQLConvertSizeColumn), "err", err)
 	}
 	return nil
@@ -110,7 +112,7 @@ func (m mySQL) checkSmallEnoughToCopy(ctx context.Context, db *sql.DB) error {
 	}
 
 	if messages > maxCopiedMessages || totalBytes > maxCopiedBytes {
-		return errors.New("the backlog is too large to copy while handlers wait")
+		return errors.New("the outbox backlog is too large: copying the table would block handlers for too long")
 	}
 	return nil
 }

@@ -79,7 +79,8 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	}
 	if o.hasDelays() {
 		if err := o.delayed.dryRun(ctx, o); err != nil {
-			return nil, fmt.Errorf("outbox: New: check SELECT, INSERT and DELETE on %s for WithDelays: %w",
+			return nil, fmt.Errorf("outbox: New: can't use table %s, which WithDelays needs "+
+				"(check SELECT, INSERT and DELETE privileges): %w",
 				o.delayed.tableName(), asSetupError(ctx, err))
 		}
 	}

@@ -80,8 +80,9 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 		return nil, err
 	}
 	if err != nil && !errors.Is(err, errNoBookmarks) {
-		const text = "idempotency: outbox can't skip forwarded messages when it polls, so it will slow down during " +
-			"backups; fix the error and restart"
+		const text = "idempotency: outbox can't skip over deleted rows when it polls, " +
+			"so forwarding will slow down during backups and other long transactions; " +
+			"fix the logged error and restart the service"
 		cfg.log().WarnContext(ctx, text, "table", p.table, "err", err)
 	}
 
@@ -91,7 +92,7 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 
 	if cannotLease {
 		const text = "idempotency: outbox cannot take its lease, so each instance may publish each message; " +
-			"grant UPDATE on the table"
+			"grant UPDATE on the whole outbox table and restart the service"
 		cfg.log().ErrorContext(ctx, logs.RecordMistake(logs.OutboxWithoutLease, text), "table", p.table)
 		return postgreSQLUnleased{postgreSQL: p}, nil
 	}
@@ -115,12 +116,12 @@ func (p postgreSQL) checkSequenceCache(ctx context.Context, db *sql.DB, log *slo
 	case errors.Is(err, sql.ErrNoRows):
 		// The sequence has no cache.
 	case err != nil:
-		const text = "idempotency: outbox can't check its sequence; make sure that it has CACHE 1, " +
+		const text = "idempotency: outbox can't check its sequence's cache size; make sure the sequence is set to CACHE 1, " +
 			"or messages will be sent out of order"
 		log.WarnContext(ctx, text, "table", p.table, "err", err)
 	default:
 		text := "idempotency: the outbox's sequence has a cache, so messages are sent out of order; " +
-			"run: alter sequence " + sequence + " cache 1"
+			"to turn the cache off, run: alter sequence " + sequence + " cache 1"
 		log.ErrorContext(ctx, logs.RecordMistake(logs.OutboxSequenceCache, text), "table", p.table)
 	}
 	return nil
@@ -166,12 +167,14 @@ func (p postgreSQL) runInsert(ctx context.Context, tx any, query string, args []
 	case *sql.Tx:
 		err = tx.QueryRowContext(ctx, query, args...).Scan(&loc.server, &loc.database)
 	default:
-		return location{}, fmt.Errorf("%w; want a pgx.Tx or a *sql.Tx on PostgreSQL, not a %T", idempotency.ErrNoTx, tx)
+		return location{}, fmt.Errorf("%w; the outbox needs a pgx.Tx or a *sql.Tx on PostgreSQL, got %T",
+			idempotency.ErrNoTx, tx)
 	}
 
 	if errors.Is(err, sql.ErrNoRows) || errors.Is(err, pgx.ErrNoRows) {
 		return location{}, fmt.Errorf(
-			"%w: the transaction is not in the outbox's database %q; open and start a Publisher for each database",
+			"%w: the transaction is not in the outbox's database %q, so the message would never be forwarded; "+
+				"open and start a Publisher on the transaction's database too",
 			idempotency.ErrSetup, p.database)
 	}
 	return loc, err

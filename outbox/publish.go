@@ -14,7 +14,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
-var errDifferentTxs = errors.New("messages belong to different transactions; call SetContext on each")
+var errDifferentTxs = errors.New("the messages passed to Publish belong to different transactions; " +
+	"call SetContext on each message with the same context")
 
 // Publish stores messages in the transaction carried by their context, as [Publisher.Publish] does.
 // If the context has no transaction, it returns an error wrapping [idempotency.ErrNoTx].
@@ -151,7 +152,7 @@ func reportStoreError(ctx context.Context, handler *handlerctx.Context, joinedEv
 
 	var reportErr error
 	if isPermanent || isSeparateTx {
-		const advice = "fix what the error names, and return the error of Publish"
+		const advice = "fix the logged error, and make the handler return any error from Publish"
 		reportErr = handlerctx.Report(ctx, logs.RefusedMessage, advice, err)
 	} else {
 		reportErr = handlerctx.MarkRollback(ctx, err)

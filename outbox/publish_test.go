@@ -91,7 +91,7 @@ func TestPublishNeedsATransaction(t *testing.T) {
 
 	withoutContext := s.Publish("labels", message.NewMessage("1", nil))
 	require.ErrorIs(t, withoutContext, idempotency.ErrNoTx)
-	require.ErrorContains(t, withoutContext, "call msg.SetContext with the handler's context or with outbox.InTx")
+	require.ErrorContains(t, withoutContext, "pass the handler's context (or a context from outbox.InTx) to msg.SetContext")
 	require.ErrorIs(t, s.Publish("labels", late), idempotency.ErrTxEnded)
 	require.Zero(t, s.waiting(t))
 }

@@ -84,7 +84,7 @@ func OpenPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, op
 func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opts ...Option) (*Publisher, error) {
 	switch broker.(type) {
 	case nil, *Outbox, *Publisher:
-		return nil, fmt.Errorf("outbox: NewPublisher: %w: a %T reaches no broker; pass the broker's publisher",
+		return nil, fmt.Errorf("outbox: NewPublisher: %w: broker must be your message broker's own publisher, got %T",
 			idempotency.ErrSetup, broker)
 	}
 
@@ -304,8 +304,8 @@ func (p *Publisher) logIfIdle() {
 
 	isFirst := p.idleSince.CompareAndSwap(since, nil)
 	if isFirst {
-		const text = "idempotency: publisher stores messages, but does not forward them; " +
-			"call Start with the context of router.Run, and Shutdown only after Run has returned"
+		const text = "idempotency: outbox is storing messages, but this Publisher isn't forwarding them to the broker; " +
+			"call Start with the context you pass to router.Run, and don't call Shutdown until Run has returned"
 		logs.To(p.outbox.logger).Error(text, "table", p.outbox.table)
 	}
 }

@@ -94,7 +94,7 @@ func TestPublisherLogsThatItDoesNotForward(t *testing.T) {
 		linesAfter := func(d time.Duration) int {
 			<-time.After(d)
 			require.NoError(t, s.handle(t, func(ctx context.Context) error { return publisher.Publish("labels", label(ctx, "1")) }))
-			return len(log.With("level=ERROR", "does not forward"))
+			return len(log.With("level=ERROR", "isn't forwarding"))
 		}
 
 		require.Equal(t, []int{0, 1, 1}, []int{linesAfter(0), linesAfter(time.Minute), linesAfter(time.Minute)})
@@ -113,6 +113,6 @@ func TestPublisherNeedsABroker(t *testing.T) {
 		_, err := outbox.NewPublisher(t.Context(), s.db, to, outbox.WithSchema(s.schema))
 
 		require.ErrorIs(t, err, idempotency.ErrSetup)
-		require.ErrorContains(t, err, "pass the broker's publisher")
+		require.ErrorContains(t, err, "must be your message broker's own publisher")
 	}
 }

@@ -150,7 +150,7 @@ func (m *mover) rejection() error {
 	}
 
 	ids := joinInts(m.rejected[:min(len(m.rejected), maxLoggedRows)])
-	return fmt.Errorf("%d rejected, see %s where id in (%s): %w",
+	return fmt.Errorf("the outbox table rejected %d of the delayed messages (see %s where id in (%s)): %w",
 		len(m.rejected), m.outbox.delayed.tableName(), ids, m.firstCause)
 }
 

@@ -56,11 +56,11 @@ func TestSchedulerLogsAFailureUntilItEnds(t *testing.T) {
 		s.startScheduler(t)
 
 		elapse(11 * time.Second)
-		require.Len(t, s.log.With("ERROR", "they will be late", rewritetest.Cause), 1)
-		require.Empty(t, s.log.With("goes on"))
+		require.Len(t, s.log.With("ERROR", "will be sent late", rewritetest.Cause), 1)
+		require.Empty(t, s.log.With("has recovered"))
 
 		elapse(3 * time.Second)
-		require.Len(t, s.log.With("goes on"), 1)
+		require.Len(t, s.log.With("has recovered"), 1)
 		require.EqualValues(t, 13, attempts.Load())
 	})
 }
@@ -172,7 +172,7 @@ func TestMoverPassesManyRejectedMessages(t *testing.T) {
 		require.NotEmpty(t, s.moved(t))
 		require.NotNil(t, moved.next)
 		require.Less(t, moves.Load(), int64(35))
-		require.Regexp(t, `^21 rejected, .* \(1,2,.*,20\): .*first_rule`, m.rejection().Error())
+		require.Regexp(t, `^the outbox table rejected 21 of .* \(1,2,.*,20\)\): .*first_rule`, m.rejection().Error())
 
 		// With room for only one more, the second rejection is reported as a failure of the table.
 		m.rejected = make([]int64, maxRejected-1)

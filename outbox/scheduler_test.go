@@ -320,6 +320,6 @@ func TestShutdownLeavesDueMessagesThatCannotGoOut(t *testing.T) {
 
 		safe.end(t)
 		require.Len(t, broker.messages, 1)
-		require.Len(t, safe.log.With("ERROR", "1 rejected"), 1)
+		require.Len(t, safe.log.With("ERROR", "rejected 1 of"), 1)
 	})
 }

@@ -130,7 +130,9 @@ func (f *sequentialForwarder) recordProgress(first sql.NullInt64) bool {
 	hasProgressed := first.Int64 != f.firstOffset
 	wasBlocked := f.lastPublishErr != nil && f.firstOffset == f.failedOffset
 	if hasProgressed && wasBlocked {
-		f.logger.Info("idempotency: outbox stands by while other instances publish, or for a second after a discard",
+		f.logger.Info("idempotency: outbox stands by on this instance after failing to publish a message, "+
+			"because another instance seems to have taken over or the message was discarded; "+
+			"this instance will resume forwarding as soon as no other instance is making progress",
 			watermill.LogFields{"table": f.outbox.table, "failure": f.lastPublishErr})
 	}
 

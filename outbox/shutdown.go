@@ -172,7 +172,7 @@ func (p *Publisher) drainDue(ctx context.Context) drainStatus {
 	moved, err := m.moveDue(ctx, maxBatchMessages, nil)
 	if err != nil {
 		const text = "idempotency: Shutdown cannot check for delayed messages that are due; " +
-			"they stay stored until an instance forwards them"
+			"nothing is lost, and the next instance that runs with WithDelays will send them"
 		logs.To(p.outbox.logger).WarnContext(ctx, text, "table", p.outbox.delayed.tableName(), "err", err)
 		return drainIncomplete
 	}
@@ -217,18 +217,22 @@ func (p *Publisher) logRemaining(ctx context.Context, result drainResult) {
 	}
 
 	if result.countErr != nil {
-		logger.Log(ctx, level, "idempotency: Shutdown cannot count the messages that stay in the outbox",
+		logger.Log(ctx, level, "idempotency: Shutdown can't count the unsent messages; "+
+			"any that are left will stay in the outbox until an instance forwards them",
 			"err", result.countErr)
 		return
 	}
 
 	if result.status == drainSkipped && p.safety == unknownSafety {
-		const hint = "Shutdown does not know this publisher; " +
-			"if it needs no handler of this process, call Start(context.Background(), nil)"
+		const hint = "Shutdown didn't forward these messages, because it can't tell whether the broker's publisher " +
+			"would drop them once this process's handlers have stopped; " +
+			"if that publisher doesn't depend on the handlers, opt in with Start(context.Background(), nil) " +
+			"(see docs/reference/outbox.md#publishers-that-shutdown-forwards-to)"
 		logger = logger.With("hint", hint)
 	}
 	if result.remaining > 0 {
-		logger.Log(ctx, level, "idempotency: messages stay in the outbox until an instance forwards them",
+		logger.Log(ctx, level, "idempotency: shutting down with unsent messages, "+
+			"which will stay in the outbox until an instance forwards them",
 			"messages", result.remaining)
 	}
 }

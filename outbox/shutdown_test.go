@@ -162,7 +162,7 @@ func TestShutdownWarnsOnlyIfItHasFailed(t *testing.T) {
 		failing, busy := newBroker(), newBroker()
 		failing.refuse = func(*message.Message) error { return errors.New("not connected") }
 		busy.refuse = func(*message.Message) error { s.storeQuietly(t, ""); return nil }
-		earlier := len(log.With(s.schema, "messages stay"))
+		earlier := len(log.With(s.schema, "with unsent messages"))
 
 		for _, to := range []message.Publisher{failing, gochannel.NewGoChannel(gochannel.Config{}, nil), busy} {
 			s.exec(t, "delete from {table}")
@@ -173,7 +173,7 @@ func TestShutdownWarnsOnlyIfItHasFailed(t *testing.T) {
 			require.NoError(t, publisher.Shutdown())
 		}
 
-		lines := log.With(s.schema, "messages stay")[earlier:]
+		lines := log.With(s.schema, "with unsent messages")[earlier:]
 		require.Len(t, lines, 3)
 		for i, level := range []string{"WARN", "INFO", "INFO"} {
 			require.Contains(t, lines[i], level)
@@ -254,11 +254,11 @@ func TestShutdownWarnsIfItsLastDeleteFails(t *testing.T) {
 		pass(0)
 		s.storeQuietly(t, "first")
 		defer s.failCommitsOfDeletes(t)()
-		earlier := len(log.With(s.schema, "WARN", "messages stay"))
+		earlier := len(log.With(s.schema, "WARN", "with unsent messages"))
 
 		require.NoError(t, publisher.Shutdown())
 
-		require.Len(t, log.With(s.schema, "WARN", "messages stay"), earlier+1)
+		require.Len(t, log.With(s.schema, "WARN", "with unsent messages"), earlier+1)
 	})
 }
 
@@ -319,7 +319,7 @@ func TestShutdownBesideABadBroker(t *testing.T) {
 				job.end(t)
 
 				require.Equal(t, 8, len(broker.messages)+s.waiting(t), "a message is lost, or will be repeated")
-				require.Equal(t, job.log.All(), job.log.With("messages stay", test.left))
+				require.Equal(t, job.log.All(), job.log.With("with unsent messages", test.left))
 				require.Len(t, job.log.All(), min(len(test.left), 1))
 			})
 		})
@@ -360,7 +360,7 @@ func TestShutdownWaitsForTheHolderOfTheLease(t *testing.T) {
 
 		require.Len(t, theirs.messages, 2)
 		require.Empty(t, ours.messages)
-		require.Empty(t, job.log.With("messages stay"))
+		require.Empty(t, job.log.With("with unsent messages"))
 	})
 }
 
@@ -395,7 +395,7 @@ func TestShutdownBesideABadDatabase(t *testing.T) {
 
 			require.Less(t, job.end(t), time.Second)
 
-			require.Len(t, job.log.With("cannot count", "database is closed"), 1)
+			require.Len(t, job.log.With("can't count", "database is closed"), 1)
 		})
 	})
 
@@ -413,7 +413,7 @@ func TestShutdownBesideABadDatabase(t *testing.T) {
 			job.end(t)
 
 			await.Receive(t, hung)
-			require.Len(t, job.log.With("cannot count"), 1)
+			require.Len(t, job.log.With("can't count"), 1)
 		})
 	})
 }

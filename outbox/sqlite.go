@@ -80,14 +80,15 @@ func (s *sqlite) insert(ctx context.Context, tx any, envelopes [][]byte) (locati
 func (s *sqlite) runInsert(ctx context.Context, tx any, query string, args []any) (location, error) {
 	sqlTx, ok := tx.(*sql.Tx)
 	if !ok {
-		return location{}, fmt.Errorf("%w; want a *sql.Tx on SQLite, not a %T", idempotency.ErrNoTx, tx)
+		return location{}, fmt.Errorf("%w; the outbox needs a *sql.Tx on SQLite, got %T", idempotency.ErrNoTx, tx)
 	}
 
 	if err := s.exec(ctx, sqlTx, query, args...); err != nil {
 		// SQLite reports a missing table with its generic error code, which would be blamed on the
 		// handler.
 		if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
-			err = fmt.Errorf("%w: %w; open and start a Publisher for each database", idempotency.ErrSetup, err)
+			err = fmt.Errorf("%w: %w; if the transaction is in a different database from the outbox, "+
+				"open and start a Publisher on that database too", idempotency.ErrSetup, err)
 		}
 		return location{}, err
 	}

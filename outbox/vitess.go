@@ -91,7 +91,8 @@ func (v vitess) insert(ctx context.Context, tx any, envelopes [][]byte) (locatio
 
 	err = v.insertRows(ctx, sqlTx, envelopes, shardColumn)
 	if code, _ := drivers.MySQLCode(err); v.isSharded && code == codeNoDefault {
-		return location{}, fmt.Errorf("%w; give %s a sequence in the VSchema", err, v.table)
+		return location{}, fmt.Errorf("%w; add an auto_increment sequence for %s to the VSchema "+
+			"(see docs/guides/vitess.md#outbox-on-vitess)", err, v.table)
 	}
 	return location{}, err
 }
@@ -106,7 +107,8 @@ func (v vitess) shardKeyColumn(ctx context.Context) (extraColumn, error) {
 	key, ok := shardKeyFrom(ctx)
 	if !ok {
 		return extraColumn{}, fmt.Errorf(
-			"%w: the message has no shard key; use sqlstore.WithShardKey, or OnShard outside of handlers",
+			"%w: the message has no shard key; configure the store with sqlstore.WithShardKey, "+
+				"or use outbox.OnShard if you're publishing outside a handler",
 			idempotency.ErrSetup)
 	}
 	return extraColumn{name: "shard_key", valueSQL: fmt.Sprintf("x'%x'", key)}, nil

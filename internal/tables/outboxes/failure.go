@@ -131,7 +131,7 @@ func (t *Tables) Failure(ctx context.Context, name string) (*Failure, *Message, 
 
 	var saved failureRows
 	if err := t.read(ctx, log, query, []any{failureKeyPrefix + name}, saved.scan); err != nil {
-		return nil, nil, tables.WrapError("read the latest error of outbox "+name, err)
+		return nil, nil, tables.WrapError("read the latest error for outbox "+name, err)
 	}
 	if len(saved) == 0 {
 		return nil, nil, nil

@@ -13,7 +13,8 @@ import (
 
 // ErrNoFailureTable means that a forwarder has nowhere to save failures. Its transaction is still
 // usable.
-var ErrNoFailureTable = errors.New("the table " + failureTable + " is missing, or the role may not use it")
+var ErrNoFailureTable = errors.New("table " + failureTable + " is missing, " +
+	"or the database role doesn't have SELECT, INSERT and DELETE on it")
 
 // Session runs statements in a forwarder's transaction. Their parameters are $1, $2 and so on.
 type Session interface {

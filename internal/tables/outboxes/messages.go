@@ -134,7 +134,7 @@ func (t *Tables) Discard(ctx context.Context, name string, number, stamp int64) 
 		return err
 	})
 	if err != nil {
-		return false, tables.WrapError("discard a message of outbox "+box.name(), err)
+		return false, tables.WrapError("discard a message from outbox "+box.name(), err)
 	}
 
 	if existed && !isFirst {
