@@ -24,7 +24,7 @@ func (t *crashTest) testBaseline(raceEvents []*message.Message) *finding {
 	}
 	if len(raceEvents) > 0 && len(t.baseline.deliveryTopics) > 1 {
 		return &finding{
-			problem: "RaceWith proves nothing if every handler gets the first event",
+			problem: "RaceWith can't test a race when the events passed to Run are delivered to every handler",
 			cause:   t.baseline.explainSeveralTopics(),
 		}
 	}
@@ -42,8 +42,8 @@ func (t *crashTest) testBaseline(raceEvents []*message.Message) *finding {
 // so without failures, the other scenarios would prove nothing.
 func (t *crashTest) checkBaselineProcessed() *finding {
 	const (
-		neverProcessed    = "the event is never processed"
-		ackedWithoutClaim = "the event was acked without a claim"
+		neverProcessed    = "the event wasn't processed, even with no simulated failures"
+		ackedWithoutClaim = "the event was acked without being recorded as processed"
 	)
 
 	r := t.baseline
@@ -53,7 +53,8 @@ func (t *crashTest) checkBaselineProcessed() *finding {
 	case r.reply == noSubscriber:
 		return &finding{
 			problem: neverProcessed,
-			cause:   "no handler subscribes to its topic; use Service.Broker, and check Service.Topic",
+			cause: "no handler subscribes to the event's topic; " +
+				"use Service.Broker as your handler's subscriber, and check Service.Topic",
 		}
 
 	case r.reply != acked:
@@ -65,19 +66,20 @@ func (t *crashTest) checkBaselineProcessed() *finding {
 	case len(r.leftOutHandlers) > 0 && !r.hasHandlerReturned():
 		return &finding{
 			problem: ackedWithoutClaim,
-			cause:   "Install leaves out each handler that got it; add one, or check Service.Topic",
+			cause: "the event only reached handlers that the middleware isn't installed on; " +
+				"pass your handler's name to Install, or check that Service.Topic is the topic it subscribes to",
 		}
 
 	case r.ackedEarly:
 		return &finding{
-			problem: "the event was acked before the commit, so a crash loses it",
-			cause:   "a middleware acks it, such as InstantAck; let only the router ack",
+			problem: "the event was acked before its transaction committed, so a crash could lose the event",
+			cause:   "the handler or a middleware such as InstantAck acks the message early; leave acking to the router",
 		}
 
 	case r.hasUnprotectedHandler:
 		return &finding{
 			problem: ackedWithoutClaim,
-			cause:   "the middleware is not on this handler; call its Install before router.Run",
+			cause:   "the idempotency middleware isn't installed on the handler; call Install before router.Run",
 		}
 
 	case hasNoClaim:
@@ -94,8 +96,9 @@ func (t *crashTest) checkBaselineWork() *finding {
 	for _, stmt := range r.statements {
 		if stmt.inHandler && stmt.endedEventTx {
 			return &finding{
-				problem: "the handler ended the event's transaction",
-				cause:   fmt.Sprintf("%q; return nil to commit or an error to roll back", stmt.summary()),
+				problem: "the handler committed or rolled back the event's transaction itself",
+				cause: fmt.Sprintf("the handler ran %q; instead, return nil to commit or an error to roll back",
+					stmt.summary()),
 			}
 		}
 	}
@@ -104,15 +107,17 @@ func (t *crashTest) checkBaselineWork() *finding {
 	var ignoreNothing ignoreList
 	if len(r.published) == 0 && len(r.effects) == 0 && ignoreNothing.sameTables(t.initialTables, r.tables) {
 		return &finding{
-			problem: "the event changed nothing, so this test proves nothing",
-			cause:   "the handler does not know this event; deliver one that it processes",
+			problem: "there's nothing to test, because no rows changed, no messages were published " +
+				"and no effects were recorded",
+			cause: "the handler probably ignores your test events; pass Run an event that the handler acts on",
 		}
 	}
 
 	if len(r.sessionLeaks) > 0 {
 		return &finding{
 			problem: "after the commit, " + r.sessionLeaks[0],
-			cause:   "it belongs to the connection, and the next event there meets it; let it end with the transaction",
+			cause: "session state outlives the transaction and affects the next event on the same connection; " +
+				"limit it to the transaction with SET LOCAL, pg_advisory_xact_lock or ON COMMIT DROP",
 		}
 	}
 
@@ -127,16 +132,17 @@ func (t *crashTest) checkBaselineMessages() *finding {
 	if slices.ContainsFunc(r.statements, statement.delaysOutsideEventTx) {
 		return &finding{
 			problem: "a delayed message was stored outside the event's transaction",
-			cause: "a rollback does not undo it, and a retry stores it again; " +
-				"give the message the handler's context, or return the message from the handler",
+			cause: "a rollback won't remove the message, so a retry will store a duplicate; " +
+				"set the handler's context on the message, or return the message from the handler",
 		}
 	}
 
 	for _, msg := range r.published {
 		if msg.duringEventTx && !r.wasInOutbox(msg) {
 			return &finding{
-				problem: fmt.Sprintf("a message was published to %q before the commit", msg.topic),
-				cause:   "it can overtake the handler's writes, and a rollback does not undo it; " + fixPublishing,
+				problem: fmt.Sprintf("a message was published to %q before the transaction committed", msg.topic),
+				cause: "consumers can receive the message before the handler's writes are visible, " +
+					"or even if those writes roll back; " + fixPublishing,
 			}
 		}
 	}
@@ -146,16 +152,17 @@ func (t *crashTest) checkBaselineMessages() *finding {
 func (t *crashTest) logLeftOutHandlers() {
 	handlers := slices.Sorted(slices.Values(t.baseline.leftOutHandlers))
 	for _, handler := range slices.Compact(handlers) {
-		t.logNotTried(fmt.Sprintf("handler %q", handler), "Install leaves it out")
+		t.logNotTried(fmt.Sprintf("handler %q", handler),
+			"the middleware isn't installed on this handler; to test it, pass its name to Install")
 	}
 }
 
 // logUnprocessedEvents logs the events that left no claim or failed for good. They don't fail the
 // test, because the user may be delivering a duplicate or a bad event on purpose.
 func (t *crashTest) logUnprocessedEvents() {
-	reason := "it was skipped as a duplicate, parked or dead-lettered"
+	reason := "the event was skipped as a duplicate, parked or dead-lettered"
 	if errs := t.baseline.allErrors(); len(errs) > 0 {
-		reason += fmt.Sprintf("; the errors of all events were %q", errs)
+		reason += fmt.Sprintf("; errors from all events in this test: %q", errs)
 	}
 
 	for i := range t.events {
@@ -166,7 +173,8 @@ func (t *crashTest) logUnprocessedEvents() {
 
 	failures := t.baseline.finalFailures
 	for _, id := range slices.Sorted(maps.Keys(failures)) {
-		t.logNotTried(fmt.Sprintf("a success of event %q", id), "its OnFinalFailure callback ran instead: "+failures[id])
+		t.logNotTried(fmt.Sprintf("successful processing of event %q", id),
+			"the event failed, so its OnFinalFailure callback ran instead: "+failures[id])
 	}
 }
 
@@ -174,7 +182,7 @@ func (t *crashTest) logUnprocessedEvents() {
 // as timestamps and generated IDs. Any other difference means that the service depends on state
 // outside the database.
 func (t *crashTest) testRepeatability() *finding {
-	const problem = "the same event left something else after a new start"
+	const problem = "the same events gave a different result on a second run with no simulated failures" + diffLegend
 
 	second := t.play(scenario{ids: advancedIDs})
 	if f := t.checkInMemoryCounter(second); f != nil {
@@ -191,7 +199,11 @@ func (t *crashTest) testRepeatability() *finding {
 			return &finding{
 				problem: problem,
 				diffs:   diffs,
-				cause:   "reset all state outside the database in start; " + t.explainDiffs(second, diffs),
+				cause: anyOf(
+					"state outside the database probably carried over from the first run; "+
+						"reset that state in the start function you pass to Run",
+					t.explainDiffs(second, diffs),
+				),
 			}
 		}
 	}

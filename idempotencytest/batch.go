@@ -16,10 +16,10 @@ import (
 const orderRuns = 35
 
 const (
-	differsFromOneByOne = " differs from the same events one by one"
+	differsFromOneByOne = " gave a different result than processing the same events one at a time" + diffLegend
 
-	fixMergeInOrder = "go through msgs in their order, and merge the events of each row before you write it: " +
-		"add up amounts, and let the last state win"
+	fixMergeInOrder = "process the messages in order, and merge the events for each row before writing it " +
+		"(sum any amounts, and keep the latest state)"
 )
 
 // batchKind says whether a handler takes batches, and whether they're ordered.
@@ -65,11 +65,11 @@ func (t *crashTest) testBatches(kind batchKind) *finding {
 	}
 
 	if kind == orderedBatches && !hasTestedOrder {
-		t.logNotTried("the order within a batch",
-			"give Run two events in a row whose order matters, such as two states of one order")
+		t.logNotTried("event order within a batch",
+			`pass Run two consecutive events whose order matters, such as "paid" and then "shipped"`)
 	}
 	if len(t.events) == 1 {
-		t.logNotTried("a batch of different events", "give Run a second event, for other rows")
+		t.logNotTried("a batch of different events", "pass Run a second event that affects different rows")
 	}
 	return nil
 }
@@ -118,7 +118,8 @@ func (b *batchTest) test() *finding {
 	// If only some of the handlers got a batch, those are still worth checking.
 	if !b.hasEveryBatchFormed(got) {
 		b.logNotTried(b.description(),
-			"no batch formed; the store cannot claim one, or a middleware passes one event at a time")
+			"the events weren't batched, either because the store can't use batches "+
+				"or because a middleware lets only one event through at a time")
 	}
 	if len(got.handledInBatch) == 0 {
 		return nil
@@ -126,7 +127,8 @@ func (b *batchTest) test() *finding {
 
 	diffs, needsOrderingKey := b.confirmedDiffs(want, got)
 	if needsOrderingKey {
-		b.logNotTried(b.description(), "their order matters, so they must have one ordering key")
+		b.logNotTried(b.description(),
+			"the result depends on the order of these events, so make sure they share an ordering key in production")
 		return nil
 	}
 	if len(diffs) > 0 {
@@ -153,7 +155,7 @@ func (b *batchTest) playReference() (*run, bool) {
 		return nil, false
 	}
 	if !b.hasOneHandlerSeenBoth(want) {
-		b.logNotTried(b.description(), "Run cannot give a copy another event ID")
+		b.logNotTried(b.description(), reasonSameEventID)
 		return nil, false
 	}
 	return want, true
@@ -227,15 +229,15 @@ func (b *batchTest) checkFailedBatch(got *run) *finding {
 		again := b.playPair(inBatch, scenario{})
 		if b.hasBatchFailed(again) {
 			return &finding{
-				problem: b.description() + " fails, although the same events succeed one by one",
+				problem: b.description() + " failed, even though the same events succeed one at a time",
 				cause: failure +
-					"; an ordered batch often has several events for one row, so most batches would fail; " +
+					"; ordered batches often contain several events for the same row, so most batches would fail; " +
 					fixMergeInOrder + "; see docs/guides/testing.md#batches",
 			}
 		}
 	}
 
-	b.Logf("idempotencytest: slow: %s failed, so the handler got each event alone; the batch ended with: %s",
+	b.Logf("idempotencytest: slow: %s failed, so its events were retried one at a time; batch error: %s",
 		b.description(), failure)
 	return nil
 }
@@ -251,7 +253,7 @@ func explainFailedBatch(got *run) string {
 	if got.pendingCallError != "" {
 		return got.pendingCallError
 	}
-	return "no error of the handler, so probably at COMMIT"
+	return "the handler didn't return an error, so the COMMIT probably failed"
 }
 
 // logIfReordered points out an unordered batch that passed only because it matches the opposite
@@ -261,9 +263,9 @@ func (b *batchTest) logIfReordered(want, got *run) {
 		return
 	}
 
-	b.logNotTried("the order within a batch", b.description()+
-		" has the result of their opposite order; AddBatchHandler and s.Handle allow that, "+
-		"so if your service uses AddOrderedBatchHandler, give Run your own router")
+	b.logNotTried("event order within a batch", b.description()+
+		" was applied in reverse order, which AddBatchHandler and Service.Handle allow; "+
+		"if your service uses AddOrderedBatchHandler, build your own router instead of calling Service.Handle")
 }
 
 // testOrderIsStable repeats an ordered batch, in case the handler kept the order only by chance.
@@ -290,9 +292,9 @@ func (b *batchTest) testOrderIsStable(want *run) *finding {
 		diffs, _ := b.confirmedDiffs(want, got)
 		if len(diffs) > 0 {
 			return &finding{
-				problem: "at times, " + b.description() + differsFromOneByOne,
+				problem: b.description() + " sometimes" + differsFromOneByOne,
 				diffs:   diffs,
-				cause:   "the handler probably ranges over a map, whose order is random; " + fixMergeInOrder,
+				cause:   "the handler probably ranges over a map, and map iteration order is random; " + fixMergeInOrder,
 			}
 		}
 	}
@@ -304,7 +306,8 @@ func (b *batchTest) testCrashes(want, got *run) *finding {
 	for _, stmt := range got.faultTargets() {
 		withCrash := b.playPair(inBatch, scenario{fault: fault{kind: faultCrash, at: stmt.position}})
 		if !withCrash.wasInjected(faultCrash) {
-			b.logNotTried(fmt.Sprintf("a crash at %q in %s", stmt.summary(), b.description()), reasonFewerStatements)
+			b.logNotTried(fmt.Sprintf("a crash after the statement %q in %s", stmt.summary(), b.description()),
+				reasonFewerStatements)
 			continue
 		}
 
@@ -312,12 +315,12 @@ func (b *batchTest) testCrashes(want, got *run) *finding {
 		diffs, _ := b.confirmedDiffs(want, withCrash)
 		if len(diffs) > 0 {
 			return &finding{
-				problem: "after a crash, " + b.description() + differsFromOneByOne,
+				problem: "after a simulated crash, " + b.description() + differsFromOneByOne,
 				diffs:   diffs,
-				cause: fmt.Sprintf("the process died after %q, "+
-					"and the batch had done something outside of its transaction; "+
-					"write through the context of a message, "+
-					"and give other services an idempotency key for each event", stmt.summary()),
+				cause: fmt.Sprintf("the crash came after the statement %q, "+
+					"when the handler had already done work outside the batch's transaction; "+
+					"run every write with the context of one of the batch's messages, "+
+					"and send external services an idempotency key for each event", stmt.summary()),
 			}
 		}
 	}
@@ -332,7 +335,7 @@ func (b *batchTest) reversed() *batchTest {
 func (b *batchTest) description() string {
 	number := b.pair.index + 1
 	if b.pair.isCopy {
-		return fmt.Sprintf("a batch of event %d and a copy", number)
+		return fmt.Sprintf("a batch of event %d and a copy of it", number)
 	}
 	return fmt.Sprintf("a batch of events %d and %d", number, number+1)
 }

@@ -102,9 +102,10 @@ func (b *batchTest) diffOutcomes(want, got *run) []difference {
 
 // explainBatch returns the likely cause and the fix for a batch with the wrong outcome.
 func (b *batchTest) explainBatch(got *run, diffs []difference) string {
-	const ifIntended = "; if the difference is intended, name it in s.MayDiffer; see docs/guides/testing.md#batches"
+	const ifIntended = "; if the difference is intended, ignore it with Service.MayDiffer; " +
+		"see docs/guides/testing.md#batches"
 
-	fix := "group the events by row first, and add up their values"
+	fix := "group the events by row and sum their values before writing"
 	if b.kind == orderedBatches {
 		fix = fixMergeInOrder
 	}
@@ -113,18 +114,19 @@ func (b *batchTest) explainBatch(got *run, diffs []difference) string {
 	if eventsShareRows {
 		for _, stmt := range got.statements {
 			if stmt.inHandler && joinedUpdateSQL.MatchString(stmt.text) && stmt.mentionsAnyTable(diffs) {
-				cause := fmt.Sprintf("%q changes a row only once, even if two events match it; %s", stmt.summary(), fix)
+				cause := fmt.Sprintf("the statement %q updates each row only once, even if two events match it; %s",
+					stmt.summary(), fix)
 				return cause + ifIntended
 			}
 		}
 	}
 
 	if b.kind == orderedBatches {
-		return "an ordered batch has several events of one ordering key, " +
-			"and the handler probably keeps only the first, reads a row once for both, " +
-			"or loses their order in a map or a sort; " + fix + ifIntended
+		return "an ordered batch can contain several events with the same ordering key, " +
+			"and the handler probably keeps only the first event, reuses a stale read of the row, " +
+			"or reorders the events in a map or a sort; " + fix + ifIntended
 	}
 	return "the handler probably uses only one of its messages, such as msgs[0], " +
-		"or lets two events for one row overwrite each other; " +
-		"use all messages, and add up their values for each row" + ifIntended
+		"or lets two events for the same row overwrite each other; " +
+		"process every message, and sum the values for each row" + ifIntended
 }

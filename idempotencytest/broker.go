@@ -7,7 +7,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-var errCrashed = errors.New("idempotencytest: this process has crashed")
+var errCrashed = errors.New("idempotencytest: can't publish after a simulated crash")
 
 // broker implements [Service.Broker]. Its two sides aren't connected: subscribers receive only the
 // test's events, and published messages are only recorded.

@@ -46,7 +46,7 @@ func (t *crashTest) compareWithBaseline(r *run) *finding {
 	}
 	if r.swallowed.abortedTx {
 		return &finding{
-			problem: "the handler returned nil although its transaction had failed",
+			problem: "the handler returned nil even though a SQL error had aborted its transaction",
 			cause:   explainSwallowedError(r.swallowed.statement),
 		}
 	}
@@ -61,10 +61,10 @@ func (t *crashTest) compareWithBaseline(r *run) *finding {
 func (t *crashTest) checkProcessed(r *run) *finding {
 	if r.reply != acked {
 		return &finding{
-			problem: "after one failure, the event is never processed",
+			problem: "after a simulated failure, the event was never processed",
 			cause: anyOf(
 				r.explainUnprocessed()+
-					"; if a failed attempt leaves something outside the transaction, move that inside",
+					"; if a failed attempt leaves changes behind, make those changes inside the event's transaction",
 				fixInMemoryState,
 			),
 		}
@@ -75,25 +75,29 @@ func (t *crashTest) checkProcessed(r *run) *finding {
 
 	cause := anyOf(r.explainUnprocessed(), fixInMemoryState)
 	if len(r.tables.parkedErrors()) > len(t.baseline.tables.parkedErrors()) {
-		return &finding{problem: "after one failure, the event was parked instead of processed", cause: cause}
+		return &finding{problem: "after a simulated failure, the event was parked instead of processed", cause: cause}
 	}
-	return &finding{problem: "after one failure, the event was acked without a claim, so it is lost", cause: cause}
+	return &finding{
+		problem: "after a simulated failure, the event was lost: it was acked without being processed",
+		cause:   cause,
+	}
 }
 
 func (t *crashTest) compareTables(r *run) *finding {
 	if r.rollback != nil {
 		if diffs := t.ignored.diffTables(r.rollback.beforeEvent, r.rollback.afterCrash); len(diffs) > 0 {
 			return &finding{
-				problem: "the transaction was rolled back, and this remains",
-				diffs:   diffs,
-				cause:   t.explainDiffs(r, diffs),
+				problem: "a simulated crash rolled back the event's transaction, but these changes weren't undone" +
+					diffLegend,
+				diffs: diffs,
+				cause: t.explainDiffs(r, diffs),
 			}
 		}
 	}
 
 	if diffs := t.ignored.diffTables(t.baseline.tables, r.tables); len(diffs) > 0 {
 		return &finding{
-			problem: "after one failure, the tables differ from those of an undisturbed run",
+			problem: "after a simulated failure, the tables don't match a run with no failures" + diffLegend,
 			diffs:   diffs,
 			cause:   t.explainDiffs(r, diffs),
 		}
@@ -109,7 +113,7 @@ func (t *crashTest) compareTopics(r *run) *finding {
 	}
 
 	return &finding{
-		problem: fmt.Sprintf("after one failure, the messages went to %q instead of %q", got, want),
+		problem: fmt.Sprintf("after a simulated failure, messages were published to topics %q instead of %q", got, want),
 		cause:   t.explainOutput(r, want, got, fixPublishing),
 	}
 }
@@ -122,7 +126,7 @@ func (t *crashTest) compareEffects(r *run) *finding {
 	}
 
 	return &finding{
-		problem: fmt.Sprintf("after one failure, the effects were %q instead of %q", got, want),
+		problem: fmt.Sprintf("after a simulated failure, the recorded effects were %q instead of %q", got, want),
 		cause:   t.explainEffects(r, want, got),
 	}
 }
@@ -141,7 +145,7 @@ func (t *crashTest) comparePayloads(r *run) *finding {
 	}
 
 	return &finding{
-		problem: "after one failure, the published messages differ from those of an undisturbed run",
+		problem: "after a simulated failure, the published messages don't match a run with no failures" + diffLegend,
 		diffs:   diffs,
 		cause:   t.explainDiffs(r, nil),
 	}

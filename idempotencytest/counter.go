@@ -35,9 +35,10 @@ func (t *crashTest) checkInMemoryCounter(second *run) *finding {
 	}
 
 	return &finding{
-		problem: fmt.Sprintf("%s was %d, %d and then %d, and the database does not count it",
+		problem: fmt.Sprintf("%s was %d, %d and then %d in three runs, but the database didn't generate those values",
 			step.column, step.from, step.to, next.to),
-		cause: "a variable of the process counts it, and each instance has its own; use a sequence",
+		cause: "the column is probably filled from an in-memory counter, " +
+			"so two instances of the service would hand out the same numbers; use a database sequence",
 	}
 }
 

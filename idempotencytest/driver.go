@@ -78,8 +78,8 @@ func (p *proxyDriver) Open(dsn string) (driver.Conn, error) {
 
 	instance, ok := p.instances.Load(instanceID)
 	if !ok {
-		return nil, errors.New("idempotencytest: the driver of a Service needs its DSN; " +
-			"open the database with s.Driver and s.DSN")
+		return nil, errors.New("idempotencytest: Service.Driver only works with Service.DSN; " +
+			"open the database with sql.Open(s.Driver, s.DSN)")
 	}
 
 	return instance.(*instanceConns).connect(func() (driver.Conn, error) {

@@ -11,7 +11,8 @@ const lateWorkTimeout = 250 * time.Millisecond
 
 // reasonFewerStatements explains why a run never reached the statement that it was meant to
 // disrupt.
-const reasonFewerStatements = "the service sent fewer statements than in its first run"
+const reasonFewerStatements = "the service ran fewer statements than on its first run; " +
+	"if it has a cache, create the cache in the start function you pass to Run"
 
 // testCrashesAndSQLErrors plays two runs for each statement: one crashes the service right after
 // the statement, and the other makes the statement fail.
@@ -19,7 +20,7 @@ func (t *crashTest) testCrashesAndSQLErrors() *finding {
 	seesEventTx := slices.ContainsFunc(t.baseline.statements, func(stmt statement) bool { return stmt.inEventTx })
 	if !seesEventTx {
 		t.logNotTried("crashes and SQL errors",
-			"Run does not see the event's transaction; open the database with s.Driver and s.DSN")
+			"Run can't see the event's transaction; open the database with Service.Driver and Service.DSN")
 	}
 
 	for _, stmt := range t.baseline.faultTargets() {
@@ -29,7 +30,7 @@ func (t *crashTest) testCrashesAndSQLErrors() *finding {
 				return f
 			}
 			if !r.wasInjected(kind) {
-				t.logNotTried(fmt.Sprintf("a failure at %q", stmt.summary()), reasonFewerStatements)
+				t.logNotTried(fmt.Sprintf("a simulated failure at the statement %q", stmt.summary()), reasonFewerStatements)
 			}
 		}
 	}
@@ -44,7 +45,9 @@ func (t *crashTest) testShutdowns() *finding {
 			return f
 		}
 		if len(r.handledKeys()) < r.scenario.shutdownAt {
-			t.logNotTried(fmt.Sprintf("a shutdown during event %q", key.EventID), "its handler did not run again")
+			t.logNotTried(fmt.Sprintf("a shutdown during event %q", key.EventID),
+				"the handler wasn't called when Run repeated the event; "+
+					"if the service has a cache, create the cache in the start function you pass to Run")
 		}
 	}
 	return nil
@@ -62,9 +65,9 @@ func (t *crashTest) testLateWork() *finding {
 	}
 
 	return &finding{
-		problem: "a statement or a message was refused after its handler had returned, so it is lost",
-		cause: "the handler's context has outlived it; " +
-			"wait for the goroutine in the handler, or leave the handler out of Install; " +
-			"use AfterCommit only for work that may be lost, and with the context that its function gets",
+		problem: "a SQL statement or outgoing message was rejected and lost because the handler had already returned",
+		cause: "a goroutine or callback used the handler's context after the handler returned; " +
+			"make the handler wait for its goroutines, or leave the handler out of Install; " +
+			"for work you can afford to lose, use AfterCommit and the context passed to its callback",
 	}
 }

@@ -19,6 +19,9 @@ type finding struct {
 	cause string
 }
 
+// diffLegend ends the problem of a finding whose diffs show expected and actual values.
+const diffLegend = " (- expected, + actual)"
+
 func (f *finding) String() string {
 	var b strings.Builder
 	b.WriteString(f.problem)
@@ -37,15 +40,16 @@ func anyOf(causes ...string) string {
 // These phrases are shared by several causes. The test can't see into the service's memory, so the
 // one about in-memory state is worded as a possibility.
 const (
-	fixInMemoryState = "if a count or other state in memory decides the result, " +
-		"keep it in a table that the handler's transaction writes, " +
-		"because AfterCommit does not save it from a crash; " +
-		"if it decides a call, publish a message, and call from that message's handler"
+	fixInMemoryState = "if the result depends on in-memory state such as a counter, " +
+		"store that state in a table as part of the handler's transaction " +
+		"(a crash loses it even if you use AfterCommit); " +
+		"if that state triggers an external call, publish a message and make the call from a downstream handler"
 
-	fixPublishing = "publish through outbox.OpenPublisher and give the message the handler's context, " +
+	fixPublishing = "publish through the outbox (outbox.OpenPublisher) with the handler's context set on the message, " +
 		"or return the message from the handler"
 
-	ranOutsideEventTx = "ran outside the event's transaction; use the transaction that the handler is given"
+	ranOutsideEventTx = "ran outside the event's transaction; " +
+		"run it on the transaction passed to the handler, or on store.DB() with the message's context"
 )
 
 // explainFailedBaseline returns the likely reason why an event wasn't processed even without a
@@ -58,7 +62,7 @@ func (t *crashTest) explainFailedBaseline() string {
 		cause += "; " + r.explainSeveralTopics()
 	}
 	if r.pendingCallError != "" && len(r.effects) > 0 {
-		return anyOf(cause, "Call.Once runs the handler again after a rollback; "+fixInMemoryState)
+		return anyOf(cause, "Call.Once rolls back the transaction and reruns the handler; "+fixInMemoryState)
 	}
 	return cause
 }
@@ -67,7 +71,8 @@ func (t *crashTest) explainFailedBaseline() string {
 func (r *run) explainUnprocessed() string {
 	for _, stmt := range r.statements {
 		if stmt.failedByItself() && stmt.writesOutsideEventTx() {
-			return fmt.Sprintf("%q failed with %q; it %s", stmt.summary(), stmt.errorText, ranOutsideEventTx)
+			return fmt.Sprintf("the statement %q failed with %q and %s",
+				stmt.summary(), stmt.errorText, ranOutsideEventTx)
 		}
 	}
 
@@ -75,35 +80,41 @@ func (r *run) explainUnprocessed() string {
 		return errs[len(errs)-1]
 	}
 	if r.reply == timedOut && r.pendingCallError != "" {
-		return "the handler used Call.Once, and the event did not finish in " + replyTimeout.String() +
-			"; if Do fails or blocks, let the fake answer; if Do runs SQL, let the fake replace that as well; " +
-			"if the operation key changes in each run, take it from the message; see the log of the service"
+		return "the handler uses Call.Once, and the event didn't finish within " + replyTimeout.String() +
+			"; if Call.Do fails or blocks, make your fake return a response; " +
+			"if Call.Do runs SQL, replace those queries with a fake too; " +
+			"if the operation key changes on every attempt, derive it from the message; " +
+			"see your service's log for details"
 	}
 	if r.middlewareError != "" {
 		return r.middlewareError
 	}
-	return "the handler returned no error; see the log of the service"
+	return "unknown, since the handler didn't return an error; check your service's log"
 }
 
 func (r *run) explainSeveralTopics() string {
-	return fmt.Sprintf("the event was sent to all of the topics %q, so set s.Topic to its own", r.deliveryTopics)
+	return fmt.Sprintf("the event was delivered on every subscribed topic %q; set Service.Topic to the event's topic",
+		r.deliveryTopics)
 }
 
 // explainEffects returns the likely reason why a run's effects differ from the baseline's.
 func (t *crashTest) explainEffects(r *run, want, got []string) string {
 	if len(got) > len(want) {
-		// A "mark" is something that the handler writes to remember that it has made the call.
-		const repeatedCall = "if the handler makes the call itself, a retry repeats it, " +
-			"and a mark in a row rolls back; " +
+		const repeatedCall = "if the handler calls an external service directly, a retry repeats the call, " +
+			`and an "already sent" flag in the database won't help because it rolls back too; ` +
 			"make the call with Call.Once, " +
-			"or give the service an idempotency key that is the same for each delivery; " +
-			"to keep a mark, leave the handler out of Install, or write the mark on the real pool, except on SQLite"
+			"or send an idempotency key that's the same on every delivery; " +
+			"to keep relying on a flag, leave the handler out of Install, " +
+			"or write the flag through your own pool instead of store.DB() (not possible on SQLite)"
 		return anyOf(repeatedCall, fixInMemoryState)
 	}
 
 	cause := t.explainOutput(r, want, got, "make the call with Call.Once")
 	if len(got) == len(want) {
-		return anyOf("if the text for s.Effect has a time, a random value or a generated ID, leave that out", cause)
+		return anyOf(
+			"if the text you pass to Service.Effect includes a timestamp, random value or generated ID, remove that part",
+			cause,
+		)
 	}
 	return cause
 }
@@ -114,8 +125,8 @@ func (t *crashTest) explainOutput(r *run, want, got []string, fix string) string
 	// A crash at the commit loses both in-memory state and the work that follows the commit. The
 	// two look the same from outside, so name both.
 	if len(got) < len(want) && r.scenario.fault.isCrashAtEventCommit() {
-		sentAfterCommit := "the process died right after a commit; " +
-			"if the service sends it after the commit, as in AfterCommit, " + fix
+		sentAfterCommit := "the simulated crash came right after the commit, " +
+			"so anything the service sends later (from AfterCommit, for example) is lost; " + fix
 		return anyOf(sentAfterCommit, fixInMemoryState)
 	}
 	return t.explainDiffs(r, nil)
@@ -126,7 +137,8 @@ func (t *crashTest) explainOutput(r *run, want, got []string, fix string) string
 func (t *crashTest) explainDiffs(r *run, diffs []difference) string {
 	if r.scenario.shutdownAt > 0 {
 		return anyOf(
-			"the handler's context ended; if the handler then returns nil, return the context's error",
+			"a simulated shutdown canceled the handler's context; "+
+				"if the handler returns nil when that happens, return the context's error instead",
 			fixInMemoryState,
 		)
 	}
@@ -142,33 +154,35 @@ func (t *crashTest) explainDiffs(r *run, diffs []difference) string {
 	}
 
 	return anyOf(
-		"the result was different the second time; a crash loses memory, and a rollback does not undo it; "+
+		"the handler may rely on state that a crash loses or a rollback doesn't undo; "+
 			fixInMemoryState,
-		`if a throttle or a "seen" mark only saves work, set it in idempotency.AfterCommit, or keep it in a table`,
-		"if the handler decides by what it did in another service, keep that state in a table",
+		`if a throttle or an "already seen" flag is only an optimization, `+
+			"set it in idempotency.AfterCommit or store it in a table",
+		"if the handler's logic depends on changes it made in another service, track those changes in a table",
 	)
 }
 
 func explainSwallowedError(stmt *statement) string {
-	const ignored = "and the handler ignored the error"
-
 	if !stmt.failedByItself() {
-		return fmt.Sprintf("%q failed, %s; return it, and ignore only the errors that you expect",
-			stmt.summary(), ignored)
+		return fmt.Sprintf("the handler ignored a simulated error from the statement %q; "+
+			"return every error except the specific ones you expect", stmt.summary())
 	}
-	return fmt.Sprintf("%q failed with %q, %s; return it, or use WithStatementRollback to carry on with PostgreSQL",
-		stmt.summary(), stmt.errorText, ignored)
+	return fmt.Sprintf("the statement %q failed with %q, and the handler ignored the error; "+
+		"return the error, or use WithStatementRollback if the handler needs to continue after it on PostgreSQL",
+		stmt.summary(), stmt.errorText)
 }
 
 // explainUnprotectedWrite describes a statement that wrote outside the event's transaction.
 func (t *crashTest) explainUnprotectedWrite(stmt statement) string {
 	if !stmt.inHandler {
-		return fmt.Sprintf("%q ran after the commit, and a crash before it loses it; "+
-			"use the handler's transaction, and wait for goroutines in the handler", stmt.summary())
+		return fmt.Sprintf("the statement %q ran outside the handler, probably after the commit, "+
+			"so a crash can lose the write; "+
+			"run it in the handler's transaction, and make the handler wait for its goroutines", stmt.summary())
 	}
 	if len(t.baseline.effects) > 0 {
-		return fmt.Sprintf("%q %s; if it is a mark before a call, the call happens at most once, "+
-			"so a crash can lose it", stmt.summary(), ranOutsideEventTx)
+		return fmt.Sprintf("the statement %q %s; "+
+			`if the statement sets an "already sent" flag before an external call, `+
+			"a crash between the two means the call is never made", stmt.summary(), ranOutsideEventTx)
 	}
-	return fmt.Sprintf("%q %s", stmt.summary(), ranOutsideEventTx)
+	return fmt.Sprintf("the statement %q %s", stmt.summary(), ranOutsideEventTx)
 }

@@ -25,7 +25,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
-const tableCure = "keep it in a table that the handler's transaction writes, because AfterCommit does not save it from a crash"
+const tableCure = "store that state in a table as part of the handler's transaction (a crash loses it even if you use AfterCommit)"
 
 func TestCountInMemoryIsCuredByATable(t *testing.T) {
 	t.Parallel()
@@ -33,12 +33,12 @@ func TestCountInMemoryIsCuredByATable(t *testing.T) {
 		act  action
 		seen string
 	}{
-		"returned message lost": {at(2, returnMessage), `went to [] instead of ["produced"]`},
-		"stored message lost":   {at(2, storeMessage), `went to [] instead of ["closed"]`},
-		"payload wrong":         {returnMessage, "the published messages differ"},
+		"returned message lost": {at(2, returnMessage), `published to topics [] instead of ["produced"]`},
+		"stored message lost":   {at(2, storeMessage), `published to topics [] instead of ["closed"]`},
+		"payload wrong":         {returnMessage, "the published messages don't match"},
 		"row lost":              {at(2, insertRow), "- closed: n=2"},
 		"effect lost":           {at(2, recordEffect), `were [] instead of ["email 2"]`},
-		"effect wrong":          {recordEffect, "if the text for s.Effect has a time"},
+		"effect wrong":          {recordEffect, "if the text you pass to Service.Effect includes a timestamp"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -58,7 +58,7 @@ func TestLossAtTheCommitNamesBothCauses(t *testing.T) {
 	lost := find(t, 2, counting(inMemory, at(2, returnMessage)))
 	doubled := find(t, 2, counting(inMemory, at(1, returnMessage)))
 
-	require.Contains(t, lost, "if the service sends it after the commit")
+	require.Contains(t, lost, "anything the service sends later")
 	require.Contains(t, lost, tableCure)
 	require.Contains(t, doubled, tableCure)
 	require.NotContains(t, doubled, "return the message")
@@ -97,7 +97,7 @@ func TestCountThatDecidesACallAsksForAMessage(t *testing.T) {
 	finding := find(t, 2, counting(inMemory, at(2, sendEmail)))
 
 	require.Contains(t, finding, "did not ask for the answer again")
-	require.Contains(t, finding, tableCure+"; if it decides a call, publish a message")
+	require.Contains(t, finding, tableCure+"; if that state triggers an external call, publish a message")
 }
 
 func TestRaceOverACountAsksForATable(t *testing.T) {
@@ -105,7 +105,7 @@ func TestRaceOverACountAsksForATable(t *testing.T) {
 
 	finding := find(t, 1, counting(inAfterCommit, insertRow))
 
-	require.Contains(t, finding, "two events at once")
+	require.Contains(t, finding, "two concurrent events")
 	require.Contains(t, finding, tableCure)
 }
 
@@ -136,7 +136,7 @@ func TestShutdownDoesNotHideACount(t *testing.T) {
 		return err
 	}))
 
-	require.Contains(t, finding, "if the handler then returns nil")
+	require.Contains(t, finding, "if the handler returns nil when that happens")
 	require.Contains(t, finding, tableCure)
 }
 
@@ -151,7 +151,7 @@ func TestFailedCallIsNamed(t *testing.T) {
 		"parked":             {"parking", 0, failure},
 		"parked with Repeat": {"parking", time.Hour, failure},
 		"nacked":             {"plain", 0, failure},
-		"still repeating":    {"plain", time.Hour, "if Do fails"},
+		"still repeating":    {"plain", time.Hour, "if Call.Do fails"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -17,7 +17,7 @@ var _ idempotency.CallLedger = (*MemStore)(nil)
 // BeginCall implements [idempotency.CallLedger].
 func (s *MemStore) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
 	if err := ctx.Err(); err != nil {
-		return nil, fmt.Errorf("idempotencytest: begin a call: %w", err)
+		return nil, fmt.Errorf("idempotencytest: record call attempt: %w", err)
 	}
 
 	s.mu.Lock()
@@ -105,7 +105,7 @@ func (s *MemStore) LookupCall(_ context.Context, id idempotency.CallID) (*idempo
 // AnswerCall implements [idempotency.Operator].
 func (s *MemStore) AnswerCall(_ context.Context, id idempotency.CallID, answer []byte) (existed bool, err error) {
 	if !json.Valid(answer) {
-		return false, errors.New("idempotencytest: answer a call: the answer is not JSON")
+		return false, errors.New("idempotencytest: record call response: the response isn't valid JSON")
 	}
 
 	s.mu.Lock()

@@ -108,7 +108,7 @@ func (t storeTx) Commit(ctx context.Context, produced []*message.Message) error 
 	}
 	if tx.abortCause != nil {
 		tx.rollbackLocked()
-		return fmt.Errorf("idempotencytest: commit: %w: a statement failed before: %w",
+		return fmt.Errorf("idempotencytest: commit: %w: an earlier statement failed: %w",
 			idempotency.ErrRolledBack, tx.abortCause)
 	}
 

@@ -10,7 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 )
 
-var errPanicked = errors.New("the handler panicked; see the log of the service")
+var errPanicked = errors.New("the handler panicked; see your service's log for details")
 
 // instrumentRouter adds the middleware through which the test observes the service, on both sides
 // of the idempotency middleware.

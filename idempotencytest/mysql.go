@@ -167,5 +167,5 @@ var (
 )
 
 func (e mysqlError) Error() string {
-	return fmt.Sprintf("a fault of this test: MySQL's error %d", e.Number)
+	return fmt.Sprintf("idempotencytest: simulated MySQL error %d", e.Number)
 }

@@ -115,7 +115,8 @@ func (m *mysql) killSessions() error {
 		select {
 		case <-ticker.C:
 		case <-deadline:
-			return fmt.Errorf("the sessions %v still use the database %s after %v; close them",
+			return fmt.Errorf("can't reset the test database: sessions %v are still connected to %s after %v; "+
+				"close your service's connections in Service.Cleanup",
 				sessions, m.name, killTimeout)
 		}
 	}
@@ -132,7 +133,8 @@ func (m *mysql) restoreRows() error {
 			return nil
 		}
 	}
-	return errors.New("triggers change the tables while their rows are restored; start the service without them")
+	return errors.New("can't reset the test database because triggers keep changing its tables; " +
+		"run the test without those triggers")
 }
 
 // restoreChangedTables refills the tables that differ from their backups, and returns how many

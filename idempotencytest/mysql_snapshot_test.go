@@ -49,7 +49,7 @@ func TestKillingMySQLSessionsPausesAndGivesUp(t *testing.T) {
 		require.Positive(t, time.Since(startedAt))
 
 		stuck := &fakeMySQL{sessionPolls: 100_000}
-		require.ErrorContains(t, stuck.open(t).killSessions(), "the sessions [7] still use the database")
+		require.ErrorContains(t, stuck.open(t).killSessions(), "sessions [7] are still connected to")
 	})
 }
 

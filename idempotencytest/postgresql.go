@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-var errInUse = errors.New("another test uses the database")
+var errInUse = errors.New("the database is in use by another test")
 
 // postgresql is a [database] on the user's PostgreSQL server. DROP DATABASE takes seconds on a busy
 // server, so the database stays there for later tests to empty and reuse.

@@ -10,17 +10,23 @@ import (
 
 // These are the reasons for logging a race as not tried.
 const (
-	reasonSecondNotStarted   = "the second handler did not start; allow two connections and two events at a time"
-	reasonOneNotProcessed    = "one of them was not processed; see the log of the service"
-	reasonSecondStalled      = "the second handler neither finished nor waited for the database"
-	reasonOppositeOrderFails = "the events fail in the opposite order"
+	reasonSecondNotStarted = "the second event didn't start while the first was in progress; " +
+		"allow at least two database connections and two concurrent events"
+	reasonOneNotProcessed = "one of the two events wasn't processed; check your service's log"
+	reasonSecondStalled   = "the second event neither finished nor blocked on a database lock in time; " +
+		"if the handler waits on a mutex, lock rows instead"
+	reasonOppositeOrderFails = "the two events fail when their order is reversed; check your service's log"
 )
+
+// reasonSameEventID explains why a race or a batch with a copy of an event wasn't tried.
+const reasonSameEventID = "Run couldn't give the copy a different event ID; " +
+	"if you use WithKey, run the test again without that option"
 
 // testRaces races each event with a copy of itself, and then the last event with each of the events
 // from [Service.RaceWith].
 func (t *crashTest) testRaces(raceEvents []*message.Message) *finding {
 	if t.db.hasSingleWriter() {
-		t.logNotTried("two events at once", "SQLite has one writer")
+		t.logNotTried("concurrent events", "SQLite allows only one writer at a time")
 		return nil
 	}
 
@@ -65,11 +71,12 @@ func (t *crashTest) testRaceWithCopy(index int) *finding {
 		}
 	}
 
-	description := fmt.Sprintf("two events at once with event %d", index+1)
+	description := fmt.Sprintf("a race between event %d and a copy of it", index+1)
 	if hasCopyFailed {
-		t.logNotTried(description, "a second event with the same content fails")
+		t.logNotTried(description,
+			"the copy (same content, new event ID) failed, which is expected if a unique constraint rejects it")
 	} else if !hasReachedAllHandlers {
-		t.logNotTried(description, "Run cannot give a copy another event ID")
+		t.logNotTried(description, reasonSameEventID)
 	}
 	return nil
 }
@@ -125,7 +132,10 @@ func (t *crashTest) testRaceWithUserEvent(event *message.Message) *finding {
 
 	serial := race.playSerially(sameIDs)
 	if !serial.hasAckedBoth || serial.tables.claimCount() <= t.baseline.tables.claimCount() {
-		return &finding{problem: "the event of RaceWith is never processed", cause: explainUnprocessedRaceEvent(serial)}
+		return &finding{
+			problem: "the event passed to RaceWith wasn't processed",
+			cause:   explainUnprocessedRaceEvent(serial),
+		}
 	}
 	if f := race.testInterleavings(serial.run.handlerStatements(last), serial); f != nil {
 		return f
@@ -134,7 +144,7 @@ func (t *crashTest) testRaceWithUserEvent(event *message.Message) *finding {
 	reversed := race.reversed()
 	reversedSerial := reversed.playSerially(sameIDs)
 	if !reversedSerial.hasAckedBoth {
-		t.logNotTried("the event of RaceWith first", reasonOppositeOrderFails)
+		t.logNotTried("a race in which the RaceWith event starts first", reasonOppositeOrderFails)
 		return nil
 	}
 	return reversed.testInterleavings(reversedSerial.run.handlerStatements(last), reversedSerial)
@@ -145,8 +155,8 @@ func explainUnprocessedRaceEvent(serial serialResult) string {
 	if serial.isSecondHandled || hasError {
 		return serial.run.explainUnprocessed()
 	}
-	return "no protected handler got it; " +
-		"check its topic, name its handler in Install, and give it an event ID of its own"
+	return "no protected handler ran for the event; " +
+		"check the event's topic, pass its handler's name to Install, and make sure its event ID is unique"
 }
 
 // raceTest checks that two concurrent events are serializable: they must leave the same result as
@@ -178,7 +188,7 @@ func (r raceTest) testInterleavings(statements []statement, serial serialResult)
 }
 
 func (r raceTest) testGapBefore(stmt statement, serial serialResult) *finding {
-	description := fmt.Sprintf("two events at once before %q", stmt.summary())
+	description := fmt.Sprintf("a race in which a second event runs just before the statement %q", stmt.summary())
 
 	concurrent := r.playConcurrently(stmt.position, serial.duration)
 	if concurrent.status == raceNotTried {
@@ -189,9 +199,10 @@ func (r raceTest) testGapBefore(stmt statement, serial serialResult) *finding {
 	diffs, canCompare := r.replayAndCompare(serial.tables, concurrent.tables)
 	if len(diffs) > 0 {
 		return &finding{
-			problem: "two events at once leave what they never leave one after the other",
-			diffs:   diffs,
-			cause:   anyOf(r.explainRace(stmt), fixInMemoryState),
+			problem: "two concurrent events gave a different result than running them sequentially in either order" +
+				diffLegend,
+			diffs: diffs,
+			cause: anyOf(r.explainRace(stmt), fixInMemoryState),
 		}
 	}
 
@@ -247,14 +258,15 @@ func (r raceTest) relearnColumns(earlier snapshot) {
 // stmt.
 func (r raceTest) explainRace(stmt statement) string {
 	if r.pair.isCopy {
-		return fmt.Sprintf("another event came before %q and changed what the handler had read; "+
-			`lock the row with "for update", or let the database calculate; `+
+		return fmt.Sprintf("a second event ran just before the statement %q "+
+			"and changed data that the handler had already read; "+
+			"lock the row with SELECT ... FOR UPDATE, or compute the new value in SQL; "+
 			"if the row may not exist yet, use an upsert", stmt.summary())
 	}
 
-	return fmt.Sprintf("the other event came before %q; "+
-		"the whole handler is one transaction, so the two events did not see each other's writes; "+
-		`let both first lock a row that they share, such as the order, with "for update" `+
-		"(on MySQL at Read Committed), or use Serializable; "+
-		"the row must exist already; see docs/guides/one-transaction.md", stmt.summary())
+	return fmt.Sprintf("the second event ran just before the statement %q; "+
+		"each handler runs in a single transaction, so neither event saw the other's writes; "+
+		"have both handlers start by locking an existing row that they share, such as the parent row, "+
+		"with SELECT ... FOR UPDATE (on MySQL, also use Read Committed), or use Serializable isolation; "+
+		"see docs/guides/one-transaction.md#races-between-concurrent-events", stmt.summary())
 }

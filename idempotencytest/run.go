@@ -50,7 +50,7 @@ func Run(tb testing.TB, server string, start func(s *Service) *message.Router, e
 	tb.Helper()
 
 	if len(events) == 0 {
-		tb.Fatal("idempotencytest: Run needs an event")
+		tb.Fatal("idempotencytest: Run needs at least one event")
 	}
 
 	t := newCrashTest(tb, start, events)
@@ -65,7 +65,8 @@ func Run(tb testing.TB, server string, start func(s *Service) *message.Router, e
 	}
 
 	if len(t.ignored) > 0 {
-		tb.Logf("idempotencytest: not compared: %s; they differ without a failure, or MayDiffer names them",
+		tb.Logf("idempotencytest: not compared: %s; "+
+			"Run ignores values that change from run to run, such as timestamps, and anything passed to MayDiffer",
 			strings.Join(slices.Sorted(maps.Keys(t.ignored)), ", "))
 	}
 }

@@ -105,7 +105,8 @@ func (s *Service) Handle(store idempotency.Store, handler any, opts ...idempoten
 	case func(msgs []*message.Message) error:
 		idempotency.AddBatchHandler(router, name, subscribeTopic, s.Broker, h)
 	default:
-		s.Fatalf("idempotencytest: Handle: a %T is not a handler of Watermill", handler)
+		s.Fatalf("idempotencytest: Handle: unsupported handler type %T; "+
+			"pass a message.HandlerFunc, a message.NoPublishHandlerFunc or a func([]*message.Message) error", handler)
 	}
 	return router
 }
@@ -192,7 +193,7 @@ func (t *crashTest) startService(r *run) *Service {
 	select {
 	case <-s.router.Running():
 	case err := <-s.stopped:
-		t.Fatalf("idempotencytest: the router does not run: %v", err)
+		t.Fatalf("idempotencytest: the router failed to start: %v", err)
 	}
 	return s
 }
@@ -210,7 +211,7 @@ func (s *Service) stop() {
 	// Close only fails if handlers are slow to return, and the cleanups have to run either way.
 	_ = s.router.Close()
 	if err := <-s.stopped; err != nil {
-		s.Logf("idempotencytest: the router returned %v", err)
+		s.Logf("idempotencytest: the router stopped with an error: %v", err)
 	}
 
 	for _, cleanup := range slices.Backward(s.cleanups) {

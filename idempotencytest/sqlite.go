@@ -197,7 +197,7 @@ const (
 )
 
 func (e sqliteError) Error() string {
-	return fmt.Sprintf("a fault of this test: SQLite's error %d", int(e))
+	return fmt.Sprintf("idempotencytest: simulated SQLite error %d", int(e))
 }
 
 // Code lets package sqlstore classify the error like one from a real driver.

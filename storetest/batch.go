@@ -51,11 +51,12 @@ func testBatchCommit(t *testing.T, s batchSuite) {
 			record := s.requireDuplicate(t, claimOf(claim.EventID))
 			require.Equal(t, claim, record.Claim)
 			require.Empty(t, record.Produced)
-			require.True(t, record.ClaimedAt.Equal(first.ClaimedAt), "the claims of a batch have one time")
+			require.True(t, record.ClaimedAt.Equal(first.ClaimedAt),
+				"all claims in a batch must have the same ClaimedAt")
 		}
 		if timed, ok := tx.(idempotency.TimedTx); ok {
 			require.True(t, first.ClaimedAt.Equal(timed.ClaimedAt()),
-				"the middleware recognises its own claims by the time")
+				"Record.ClaimedAt must equal TimedTx.ClaimedAt, which the middleware uses to recognize its own claims")
 		}
 		s.requireBatchDuplicates(t, batch, idsOf(batch)...)
 	}
@@ -124,11 +125,14 @@ func testBatchRecords(t *testing.T, s batchSuite) {
 
 	for _, got := range records {
 		want := s.requireDuplicate(t, claimOf(got.EventID))
-		require.Equal(t, want.Claim, got.Claim, "the topic and the fingerprint of the first delivery")
-		require.True(t, want.ClaimedAt.Equal(got.ClaimedAt), "the time of event %q", got.EventID)
-		require.Len(t, got.Produced, len(want.Produced), "the stored messages of event %q", got.EventID)
+		require.Equal(t, want.Claim, got.Claim, "a duplicate's record must have the first delivery's topic and fingerprint")
+		require.True(t, want.ClaimedAt.Equal(got.ClaimedAt),
+			"ClaimBatch and Claim must return the same ClaimedAt for event %q", got.EventID)
+		require.Len(t, got.Produced, len(want.Produced),
+			"ClaimBatch and Claim must return the same stored messages for event %q", got.EventID)
 		for i, msg := range want.Produced {
-			require.True(t, msg.Equals(got.Produced[i]), "message %d of event %q", i, got.EventID)
+			require.True(t, msg.Equals(got.Produced[i]),
+				"stored message %d of event %q differs between ClaimBatch and Claim", i, got.EventID)
 		}
 	}
 }
@@ -214,7 +218,7 @@ func checkBatchWaitsForCommit(t *testing.T, s batchSuite, batch []idempotency.Cl
 
 	result := await(t, waiting)
 	require.NoError(t, result.err)
-	require.Len(t, result.records, 1, "the claim that it waited for is committed")
+	require.Len(t, result.records, 1, "a blocked ClaimBatch must report one duplicate once the other transaction commits")
 	require.Equal(t, contended.Key, result.records[0].Key)
 }
 
@@ -226,7 +230,7 @@ func checkBatchWaitsForRollback(t *testing.T, s batchSuite, batch []idempotency.
 
 	result := await(t, waiting)
 	require.NoError(t, result.err)
-	require.NotNil(t, result.tx, "the claim that it waited for is rolled back")
+	require.NotNil(t, result.tx, "a blocked ClaimBatch must return a transaction once the other transaction rolls back")
 	require.NoError(t, result.tx.Commit(timeoutCtx(t), nil))
 	s.requireBatchDuplicates(t, batch, idsOf(batch)...)
 }
@@ -244,7 +248,7 @@ func testClaimWaitsForBatch(t *testing.T, s batchSuite) {
 	for _, done := range waiting {
 		result := await(t, done)
 		require.NoError(t, result.err)
-		require.NotNil(t, result.record, "the batch that it waited for is committed")
+		require.NotNil(t, result.record, "a blocked Claim must report a duplicate once the batch commits")
 	}
 }
 
@@ -256,8 +260,10 @@ func testBatchContextEndsWait(t *testing.T, s batchSuite) {
 	cancel()
 
 	require.Error(t, await(t, waiting).err)
-	require.NoError(t, holder.Commit(timeoutCtx(t), nil), "the transaction that holds the claim goes on")
-	require.Error(t, s.claimBatchWithRetries(ctx, batchOf("1", "2")).err, "the context has ended")
+	require.NoError(t, holder.Commit(timeoutCtx(t), nil),
+		"canceling a blocked ClaimBatch must not affect the transaction it was waiting for")
+	require.Error(t, s.claimBatchWithRetries(ctx, batchOf("1", "2")).err,
+		"ClaimBatch must return an error if its context is already canceled")
 	s.process(t, claimOf("1"))
 	s.process(t, claimOf("3"))
 }

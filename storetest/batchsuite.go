@@ -27,7 +27,7 @@ func withBatches(run func(t *testing.T, s batchSuite)) testFunc {
 	return func(t *testing.T, s *suite) {
 		batches, ok := batch.OwnInterface[idempotency.BatchStore](s.Store)
 		if !ok {
-			t.Skip("the store has no ClaimBatch of its own; see idempotency.BatchStore")
+			t.Skip("the store doesn't implement idempotency.BatchStore, or only inherits ClaimBatch from an embedded store")
 		}
 
 		// Only ErrUnsupported matters here. Other errors are left to the test, which retries its
@@ -59,7 +59,7 @@ func (s batchSuite) requireAllNew(t *testing.T, claims []idempotency.Claim) idem
 
 	result := s.claimBatchWithRetries(timeoutCtx(t), claims)
 	require.NoError(t, result.err)
-	require.Empty(t, result.records, "these events were never committed but count as duplicates")
+	require.Empty(t, result.records, "ClaimBatch reported these events as duplicates, but they were never committed")
 	return result.tx
 }
 
@@ -85,7 +85,7 @@ func (s batchSuite) requireBatchDuplicates(
 	slices.Sort(got)
 
 	want := slices.Sorted(slices.Values(eventIDs))
-	require.Equal(t, want, got, "the duplicates of the batch")
+	require.Equal(t, want, got, "ClaimBatch must return a record for each committed event in the batch, and no others")
 	return result.records
 }
 
@@ -131,8 +131,8 @@ func (s batchSuite) claimBatchWithRetries(ctx context.Context, claims []idempote
 		if result.tx != nil {
 			_ = result.tx.Rollback(ctx) // The broken contract is the error to report.
 		}
-		err := fmt.Errorf("the method ClaimBatch must return a transaction, "+
-			"one record for each duplicate, or an error; it returned %+v", result)
+		err := fmt.Errorf("the store's ClaimBatch must return either a transaction, "+
+			"one record per duplicate, or an error; got %+v", result)
 		return batchResult{err: err}
 	}
 	return result
@@ -147,7 +147,7 @@ func (s batchSuite) startBlockedBatch(
 ) <-chan batchResult {
 	t.Helper()
 
-	const failure = "the batch did not wait for the transaction that holds one of its events"
+	const failure = "ClaimBatch must block while another open transaction has claimed one of the batch's events"
 	return startBlocked(t, failure, func() batchResult {
 		return s.claimBatchWithRetries(ctx, claims)
 	})

@@ -162,7 +162,8 @@ func testCallNotExecutedIsForgotten(t *testing.T, store callStore) {
 	other := call
 	other.Holder = "other"
 	endNotExecuted(other)
-	require.True(t, requireDenied(t, store, other).IsUnderWay, "another holder's call was not executed")
+	require.True(t, requireDenied(t, store, other).IsUnderWay,
+		"EndCall with a nil answer must not end a call that another holder began")
 
 	// When the holder does so, the record is deleted and anyone can begin the call.
 	endNotExecuted(call)
@@ -171,7 +172,8 @@ func testCallNotExecutedIsForgotten(t *testing.T, store callStore) {
 	// The record is kept if there was an earlier attempt.
 	requireBegun(t, store, other)
 	endNotExecuted(other)
-	require.Equal(t, 2, requireDenied(t, store, call).Attempts, "the first attempt may have been executed")
+	require.Equal(t, 2, requireDenied(t, store, call).Attempts,
+		"EndCall with a nil answer must keep the call's record if an earlier attempt may have been executed")
 
 	// It's also kept if it has a response.
 	require.Equal(t, `1`, endCall(t, store, call, `1`))
@@ -219,7 +221,7 @@ func testOpenCalls(t *testing.T, store callStore) {
 	require.Equal(t, `1`, endCall(t, store, intentOf("answered"), `1`))
 
 	require.Equal(t, []string{"capture/1", "capture/2"}, list("", anyAge, 10))
-	require.Equal(t, []string{"capture/1"}, list("capture", anyAge, 1), "the oldest")
+	require.Equal(t, []string{"capture/1"}, list("capture", anyAge, 1), "OpenCalls must return the oldest calls first")
 	require.Empty(t, list("refund", anyAge, 10))
 	require.Empty(t, list("", unreachedAge, 10))
 }
@@ -240,11 +242,12 @@ func testCallSettledByHand(t *testing.T, store callStore) {
 
 	// The same goes for a call that already has a response.
 	require.True(t, answerCall(t, store, call.CallID, `2`))
-	require.Equal(t, `2`, string(requireDenied(t, store, call).Answer), "a person may correct an answer")
+	require.Equal(t, `2`, string(requireDenied(t, store, call).Answer),
+		"AnswerCall must overwrite an existing answer, so that an operator can fix a mistake")
 	require.False(t, forgetCall(t, store, call.CallID))
 
 	_, err := store.AnswerCall(timeoutCtx(t), call.CallID, []byte(`{`))
-	require.ErrorContains(t, err, "not JSON")
+	require.ErrorContains(t, err, "JSON", "AnswerCall must reject invalid JSON with an error that says so")
 
 	// A call that timed out without a response can be forgotten and then made again.
 	timedOut := intentOf("2")
@@ -270,7 +273,7 @@ func requireBegun(t *testing.T, store callStore, call idempotency.CallIntent) {
 
 	record, err := store.BeginCall(timeoutCtx(t), call)
 	require.NoError(t, err)
-	require.Nil(t, record, "the call is not permitted")
+	require.Nil(t, record, "BeginCall should have allowed the call, but denied it by returning a record")
 }
 
 // requireDenied checks that the store refuses to begin a call, and returns the call's existing
@@ -280,7 +283,7 @@ func requireDenied(t *testing.T, store callStore, call idempotency.CallIntent) *
 
 	record, err := store.BeginCall(timeoutCtx(t), call)
 	require.NoError(t, err)
-	require.NotNil(t, record, "the call is permitted")
+	require.NotNil(t, record, "BeginCall should have denied the call by returning its record, but returned nil")
 	require.Equal(t, call.CallID, record.CallID)
 	return record
 }

@@ -49,18 +49,18 @@ func testCommit(t *testing.T, s *suite) {
 	other.Topic = "orders.retry"
 	for _, claim := range []idempotency.Claim{claimOf("1"), other} {
 		record := s.requireDuplicate(t, claim)
-		require.Equal(t, "orders", record.Topic, "the topic of the first delivery")
+		require.Equal(t, "orders", record.Topic, "a duplicate's record must have the topic of the first delivery")
 		require.Nil(t, record.Fingerprint)
 		require.Empty(t, record.Produced)
 		require.WithinRange(t, record.ClaimedAt, before.Add(-time.Minute), time.Now().Add(time.Minute))
 		if timed, ok := tx.(idempotency.TimedTx); ok {
 			require.True(t, record.ClaimedAt.Equal(timed.ClaimedAt()),
-				"the middleware recognises its own claim by the time")
+				"Record.ClaimedAt must equal TimedTx.ClaimedAt, which the middleware uses to recognize its own claim")
 		}
 	}
 
 	// Ending the transaction again neither undoes nor repeats the effect.
-	require.NoError(t, tx.Rollback(timeoutCtx(t)), "Rollback does nothing after Commit")
+	require.NoError(t, tx.Rollback(timeoutCtx(t)), "Rollback after Commit must be a no-op")
 	require.ErrorIs(t, tx.Commit(timeoutCtx(t), nil), idempotency.ErrTxEnded)
 	s.requireEffects(t, sampleEffect)
 }
@@ -72,7 +72,7 @@ func testRollback(t *testing.T, s *suite) {
 
 		require.NoError(t, tx.Rollback(timeoutCtx(t)))
 
-		require.NoError(t, tx.Rollback(timeoutCtx(t)), "a second Rollback does nothing")
+		require.NoError(t, tx.Rollback(timeoutCtx(t)), "a second Rollback must be a no-op")
 		require.ErrorIs(t, tx.Commit(timeoutCtx(t), nil), idempotency.ErrTxEnded)
 		s.requireNoEffects(t)
 	}
@@ -159,15 +159,15 @@ func testWaitForCommit(t *testing.T, s *suite) {
 	for _, done := range waiting {
 		result := await(t, done)
 		require.NoError(t, result.err)
-		require.NotNil(t, result.record, "the claim that it waited for is committed")
+		require.NotNil(t, result.record, "a blocked Claim must report a duplicate once the other transaction commits")
 	}
 	s.requireEffects(t, sampleEffect)
 }
 
 func testWaitForRollback(t *testing.T, s *suite) {
 	const (
-		holderEffect = "of the first"
-		waiterEffect = "of the second"
+		holderEffect = "first claim"
+		waiterEffect = "second claim"
 	)
 	holder := s.requireNew(t, claimOf("1"))
 	s.write(t, holder, holderEffect)
@@ -177,7 +177,7 @@ func testWaitForRollback(t *testing.T, s *suite) {
 
 	result := await(t, waiting)
 	require.NoError(t, result.err)
-	require.NotNil(t, result.tx, "the claim that it waited for is rolled back")
+	require.NotNil(t, result.tx, "a blocked Claim must return a transaction once the other transaction rolls back")
 	s.write(t, result.tx, waiterEffect)
 	require.NoError(t, result.tx.Commit(timeoutCtx(t), nil))
 	s.requireEffects(t, waiterEffect)
@@ -220,7 +220,7 @@ func testManyDeliveries(t *testing.T, s *suite) {
 	require.NoError(t, err)
 	require.Len(t, effects, events)
 	for eventID, n := range effects {
-		require.Equal(t, 1, n, "effects of event %q", eventID)
+		require.Equal(t, 1, n, "event %q must take effect exactly once", eventID)
 	}
 }
 
@@ -252,7 +252,8 @@ func testContextEndsWait(t *testing.T, s *suite) {
 
 	require.Error(t, await(t, waiting).err)
 	s.write(t, holder, sampleEffect)
-	require.NoError(t, holder.Commit(timeoutCtx(t), nil), "the transaction that holds the claim goes on")
+	require.NoError(t, holder.Commit(timeoutCtx(t), nil),
+		"canceling a blocked Claim must not affect the transaction it was waiting for")
 	s.requireDuplicate(t, claimOf("1"))
 	s.requireEffects(t, sampleEffect)
 }

@@ -101,12 +101,13 @@ func checkCommitAfterEndByHand(t *testing.T, s *suite, method string) {
 	require.NoError(t, result.err, method)
 	if result.record != nil {
 		require.Len(t, result.record.Produced, 1,
-			"%s committed the claim, so the duplicate needs what the handler returned", method)
+			"EndByHand[%q] committed the claim, so the store must also save the handler's returned message", method)
 		return
 	}
 
 	require.NoError(t, result.tx.Commit(timeoutCtx(t), nil), method)
-	require.Empty(t, s.requireDuplicate(t, claim).Produced, "%s rolled back what the handler returned", method)
+	require.Empty(t, s.requireDuplicate(t, claim).Produced,
+		"EndByHand[%q] rolled back the claim, so the store must not save the handler's returned message", method)
 }
 
 // checkRollbackAfterEndByHand simulates a handler that ends its transaction by the named method and
@@ -141,13 +142,15 @@ func testDisconnected(t *testing.T, s *suite) {
 	require.NoError(t, s.Disconnect(timeoutCtx(t), tx.Raw()))
 	require.Error(t, s.Write(timeoutCtx(t), tx.Raw(), sampleEffect))
 	_ = tx.Rollback(timeoutCtx(t))
-	require.Equal(t, idempotency.FaultDatabase, tx.Fault(handlerErr), "a statement failed")
+	require.Equal(t, idempotency.FaultDatabase, tx.Fault(handlerErr),
+		"Fault must return FaultDatabase after a write fails on a lost connection, whatever error the handler returns")
 
 	// Rollback is the first to use it.
 	tx = s.requireNew(t, claimOf("1"))
 	require.NoError(t, s.Disconnect(timeoutCtx(t), tx.Raw()))
 	_ = tx.Rollback(timeoutCtx(t))
-	require.Equal(t, idempotency.FaultDatabase, tx.Fault(handlerErr), "nobody used the connection since it was lost")
+	require.Equal(t, idempotency.FaultDatabase, tx.Fault(handlerErr),
+		"Fault must return FaultDatabase for a lost connection, even if Rollback was the first call to use it")
 
 	s.process(t, claimOf("1"))
 	s.requireEffects(t, "1")
@@ -182,12 +185,12 @@ func testCancelledCommit(t *testing.T, s *suite) {
 	result := s.claimWithRetries(timeoutCtx(t), claimOf("1"))
 	require.NoError(t, result.err)
 	if result.record != nil {
-		require.NotErrorIs(t, err, idempotency.ErrRolledBack, "the claim is committed")
+		require.NotErrorIs(t, err, idempotency.ErrRolledBack, "Commit returned ErrRolledBack, but the claim was committed")
 		s.requireEffects(t, sampleEffect)
 		return
 	}
 
-	require.Error(t, err, "nothing is committed")
+	require.Error(t, err, "Commit returned nil, but the claim wasn't committed")
 	require.NoError(t, result.tx.Rollback(timeoutCtx(t)))
 	s.requireNoEffects(t)
 }

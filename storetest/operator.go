@@ -102,7 +102,7 @@ func testForget(t *testing.T, s *suite, operator idempotency.Operator) {
 
 	s.process(t, claimOf("1"), newMessages(1)...)
 	require.Len(t, s.requireDuplicate(t, claimOf("1")).Produced, 1)
-	require.Len(t, s.requireDuplicate(t, claimOf("2")).Produced, 2, "of another event")
+	require.Len(t, s.requireDuplicate(t, claimOf("2")).Produced, 2, "Forget must not delete another event's messages")
 	s.requireEffects(t, "1", "1", "2")
 }
 
@@ -134,7 +134,7 @@ func testUnpublished(t *testing.T, s *suite, operator idempotency.Operator) {
 	}
 
 	require.Equal(t, []string{"billing/1: 3", "shipping/1: 1"}, list("", anyAge, 10))
-	require.Equal(t, []string{"billing/1: 3"}, list("", anyAge, 1), "the oldest")
+	require.Equal(t, []string{"billing/1: 3"}, list("", anyAge, 1), "Unpublished must return the oldest events first")
 	require.Equal(t, []string{"shipping/1: 1"}, list("shipping", anyAge, 10))
 	require.Empty(t, list("", unreachedAge, 10))
 

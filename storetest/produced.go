@@ -89,7 +89,7 @@ func testProducedOwnership(t *testing.T, s *suite) {
 
 	select {
 	case <-second[0].Acked():
-		require.FailNow(t, "records share a message")
+		require.FailNow(t, "Claim returned the same *message.Message twice; each record must have its own copy")
 	default:
 	}
 }
@@ -123,7 +123,8 @@ func testDeleteProduced(t *testing.T, s *suite) {
 
 	require.NoError(t, s.Store.DeleteProduced(timeoutCtx(t), nil))
 	require.NoError(t, s.Store.DeleteProduced(timeoutCtx(t), keys))
-	require.NoError(t, s.Store.DeleteProduced(timeoutCtx(t), keys), "messages that are gone may be deleted again")
+	require.NoError(t, s.Store.DeleteProduced(timeoutCtx(t), keys),
+		"DeleteProduced must succeed if the messages have already been deleted")
 
 	for _, key := range claimed {
 		require.Empty(t, s.requireDuplicate(t, idempotency.Claim{Key: key}).Produced)
@@ -182,13 +183,14 @@ func testConcurrentDeletes(t *testing.T, s *suite) {
 func requireSameMessages(t *testing.T, want, got []*message.Message) {
 	t.Helper()
 
-	require.Len(t, got, len(want), "returned messages of the record")
+	require.Len(t, got, len(want), "Record.Produced must contain every message passed to Commit, and no others")
 	for i := range want {
-		require.Equal(t, want[i].UUID, got[i].UUID, "UUID of returned message %d", i)
-		require.True(t, bytes.Equal(want[i].Payload, got[i].Payload), "payload of returned message %d", i)
-		require.Len(t, got[i].Metadata, len(want[i].Metadata), "metadata of returned message %d", i)
+		require.Equal(t, want[i].UUID, got[i].UUID, "Record.Produced[%d] has the wrong UUID", i)
+		require.True(t, bytes.Equal(want[i].Payload, got[i].Payload), "Record.Produced[%d] has the wrong payload", i)
+		require.Len(t, got[i].Metadata, len(want[i].Metadata),
+			"Record.Produced[%d] has the wrong number of metadata keys", i)
 		for name, value := range want[i].Metadata {
-			require.Equal(t, value, got[i].Metadata[name], "metadata %q of returned message %d", name, i)
+			require.Equal(t, value, got[i].Metadata[name], "wrong value for metadata %q in Record.Produced[%d]", name, i)
 		}
 	}
 }

@@ -57,7 +57,7 @@ func (s *suite) requireNew(t *testing.T, claim idempotency.Claim) idempotency.Tx
 
 	result := s.claimWithRetries(timeoutCtx(t), claim)
 	require.NoError(t, result.err)
-	require.Nil(t, result.record, "event %q was never committed but counts as a duplicate", claim.EventID)
+	require.Nil(t, result.record, "Claim reported event %q as a duplicate, but it was never committed", claim.EventID)
 	return result.tx
 }
 
@@ -71,7 +71,7 @@ func (s *suite) requireDuplicate(t *testing.T, claim idempotency.Claim) *idempot
 		_ = result.tx.Rollback(timeoutCtx(t)) // This only cleans up, since the check below fails.
 	}
 
-	require.NotNil(t, result.record, "event %q was committed but counts as new", claim.EventID)
+	require.NotNil(t, result.record, "Claim reported event %q as new, but it was already committed", claim.EventID)
 	require.Equal(t, claim.Key, result.record.Key)
 	return result.record
 }
@@ -90,7 +90,7 @@ func (s *suite) requireEffects(t *testing.T, effects ...string) {
 	if len(want) == 0 && len(got) == 0 {
 		return // Effects may return a nil map, which wouldn't equal an empty one.
 	}
-	require.Equal(t, want, got, "committed effects")
+	require.Equal(t, want, got, "Backend.Effects doesn't match the writes that should have been committed")
 }
 
 func (s *suite) requireNoEffects(t *testing.T) {
@@ -120,7 +120,7 @@ func (s *suite) requireNoLeak(t *testing.T) {
 	for i := range transactions {
 		tx := s.requireNew(t, claimOf(fmt.Sprintf("leak %d", i)))
 		require.NoError(t, tx.Rollback(timeoutCtx(t)),
-			"transaction %d after the test; was a connection not returned, or a lock kept?", i)
+			"Rollback failed in transaction %d of the leak check; the store may have leaked a connection or a lock", i)
 	}
 }
 
@@ -144,7 +144,7 @@ func (s *suite) claimWithRetries(ctx context.Context, claim idempotency.Claim) c
 
 	nonNil := countTrue(result.tx != nil, result.record != nil, result.err != nil)
 	if nonNil != 1 {
-		result.err = fmt.Errorf("the method Claim must return one result that is not nil; it returned %d: %+v",
+		result.err = fmt.Errorf("the store's Claim must return exactly one non-nil value, got %d: %+v",
 			nonNil, result)
 	}
 	return result
@@ -155,7 +155,7 @@ func (s *suite) claimWithRetries(ctx context.Context, claim idempotency.Claim) c
 func (s *suite) startBlockedClaim(t *testing.T, ctx context.Context, claim idempotency.Claim) <-chan claimResult {
 	t.Helper()
 
-	const failure = "the claim did not wait for the one that holds the event"
+	const failure = "Claim must block while another open transaction has claimed the same event"
 	return startBlocked(t, failure, func() claimResult {
 		return s.claimWithRetries(ctx, claim)
 	})
@@ -187,7 +187,7 @@ func await[R any](t *testing.T, done <-chan R) R {
 	select {
 	case result = <-done:
 	case <-time.After(operationTimeout):
-		require.FailNow(t, "the claim does not return")
+		require.FailNow(t, "timed out waiting for a blocked Claim or ClaimBatch call to return")
 	}
 	return result
 }
