@@ -83,12 +83,13 @@ func logMissingCapabilities(store Store, found storeCapabilities, c *config) {
 
 	label := logs.StoreLacks(missing...)
 	line := "idempotency: the store lacks " + strings.Join(missing, ", ") +
-		"; if it wraps another, add the method Unwrap() idempotency.Store"
+		"; if it wraps another, add the method Unwrap() idempotency.Store to expose the wrapped store"
 	fields := watermill.LogFields{"type": fmt.Sprintf("%T", store)}
 
 	// It only counts as a mistake if an option depends on the missing interface.
 	if c.retention != nil && found.operator == nil {
-		c.logger.Error(logs.RecordMistake(label, line), errors.New("WithRetention has no effect"), fields)
+		c.logger.Error(logs.RecordMistake(label, line),
+			errors.New("WithRetention has no effect, so old claims won't be deleted"), fields)
 		return
 	}
 	c.logger.Info(line, fields)
@@ -101,16 +102,16 @@ func logMissingTxCapabilities(tx Tx, logger watermill.LoggerAdapter) {
 		return
 	}
 
-	missing := []string{"TimedTx (without ClaimedAt, AfterCommit may run twice)"}
+	missing := []string{"TimedTx (AfterCommit callbacks may run twice)"}
 	if _, ok := capability[SessionTx](tx); !ok {
-		missing = append(missing, "SessionTx (events that break their connection never fail)")
+		missing = append(missing, "SessionTx (an event that keeps breaking its connection will be retried forever)")
 	}
 	if _, ok := capability[SelfWaitTx](tx); !ok {
-		missing = append(missing, "SelfWaitTx (no log of handlers that wait for themselves)")
+		missing = append(missing, "SelfWaitTx (a handler blocked by its own transaction won't be diagnosed)")
 	}
 
-	line := "idempotency: the store's Tx lacks " + strings.Join(missing, ", ") +
-		"; if it wraps another, add the method Unwrap() idempotency.Tx"
+	line := "idempotency: the store's Tx doesn't implement " + strings.Join(missing, ", ") +
+		"; if it wraps another, add the method Unwrap() idempotency.Tx to expose the wrapped Tx"
 	logger.Info(line, watermill.LogFields{"type": fmt.Sprintf("%T", tx)})
 }
 

@@ -96,7 +96,8 @@ func (c *config) validateSubscriberOptions() []error {
 			errs = append(errs, fmt.Errorf("WithSubscriberPrefix: %w", err))
 		}
 		if c.subscriberID != nil {
-			errs = append(errs, errors.New("WithSubscriberPrefix has no effect with WithSubscriberID; remove one"))
+			errs = append(errs, errors.New("WithSubscriberPrefix can't be combined with WithSubscriberID, "+
+				"which sets the full subscriber ID; remove one of the two options"))
 		}
 	}
 
@@ -104,17 +105,18 @@ func (c *config) validateSubscriberOptions() []error {
 		// Without a prefix the map has to list every handler. With one, it lists only renamed
 		// handlers, of which there may be none.
 		if len(c.subscriberIDs) == 0 && c.subscriberPrefix == nil {
-			errs = append(errs, errors.New("WithSubscriberIDs: the map is empty"))
+			errs = append(errs, errors.New("WithSubscriberIDs: the map must not be empty"))
 		}
 		if c.subscriberID != nil {
-			errs = append(errs, errors.New("WithSubscriberIDs sets whole IDs; remove WithSubscriberID"))
+			errs = append(errs, errors.New("WithSubscriberIDs can't be combined with WithSubscriberID; "+
+				"remove WithSubscriberID and list each handler's subscriber ID in the map"))
 		}
 
 		// With a prefix, the first map's handlers would silently get new IDs. Without one, a
 		// handler that's missing from the last map fails at startup anyway.
 		if c.areIDsReplaced && c.subscriberPrefix != nil {
-			errs = append(errs, errors.New("WithSubscriberIDs is given twice, so the first map would be ignored; "+
-				"list all renamed handlers in one map"))
+			errs = append(errs, errors.New("WithSubscriberIDs was passed more than once, "+
+				"but only the last map would be used; list all renamed handlers in a single map"))
 		}
 	}
 
@@ -129,20 +131,20 @@ func (c *config) validateMappedIDs() []error {
 	for _, handler := range slices.Sorted(maps.Keys(c.subscriberIDs)) {
 		id := c.subscriberIDs[handler]
 		if err := event.CheckID(id, MaxSubscriberIDLength); err != nil {
-			errs = append(errs, fmt.Errorf("WithSubscriberIDs: the ID of handler %q: %w", handler, err))
+			errs = append(errs, fmt.Errorf("WithSubscriberIDs: invalid subscriber ID for handler %q: %w", handler, err))
 		}
 
 		if other := handlerByID[id]; other != "" {
-			errs = append(errs, fmt.Errorf("WithSubscriberIDs: handlers %q and %q share ID %q "+
-				"and would skip each other's events; give each its own", other, handler, id))
+			errs = append(errs, fmt.Errorf("WithSubscriberIDs: handlers %q and %q share subscriber ID %q "+
+				"and would skip each other's events; give each handler its own ID", other, handler, id))
 		}
 		handlerByID[id] = handler
 
 		// lacksPrefix is only true if a prefix is set.
 		if c.lacksPrefix(id) {
-			errs = append(errs, fmt.Errorf("WithSubscriberIDs: ID %q of handler %q lacks the prefix; "+
-				"write the whole old ID, such as %q; "+
-				"if its claims have no prefix, remove WithSubscriberPrefix and list every handler in the map",
+			errs = append(errs, fmt.Errorf("WithSubscriberIDs: subscriber ID %q for handler %q is missing the prefix; "+
+				"use the full ID, such as %q, or if the handler's claims were stored without a prefix, "+
+				"remove WithSubscriberPrefix and list every handler in the map",
 				id, handler, *c.subscriberPrefix+id))
 		}
 	}
@@ -156,17 +158,17 @@ func (c *config) validateEventOptions() []error {
 	var errs []error
 
 	if c.hasHandlerFilter && c.handlerFilter == nil {
-		errs = append(errs, errors.New("WithHandlers: the function is nil"))
+		errs = append(errs, errors.New("WithHandlers: the function must not be nil"))
 	}
 	if c.key == nil {
-		errs = append(errs, errors.New("WithKey: the function is nil"))
+		errs = append(errs, errors.New("WithKey: the function must not be nil"))
 	}
 	if c.isDebezium && c.hasCustomKey {
-		errs = append(errs, errors.New("WithDebezium and WithKey both set the event ID; remove one"))
+		errs = append(errs, errors.New("WithDebezium and WithKey both set the event ID; remove one of the two options"))
 	}
 	if c.retention != nil && *c.retention < time.Second {
-		errs = append(errs, errors.New("WithRetention: the duration must be at least a second; "+
-			"give it a unit, such as 30*24*time.Hour"))
+		errs = append(errs, errors.New("WithRetention: the duration must be at least one second; "+
+			"check that it includes a unit, as in 30*24*time.Hour"))
 	}
 
 	if c.horizon != nil {
@@ -174,11 +176,11 @@ func (c *config) validateEventOptions() []error {
 			errs = append(errs, errors.New("WithReplayHorizon: the duration must be positive"))
 		}
 		if c.happenedAt == nil {
-			errs = append(errs, errors.New("WithReplayHorizon: the function is nil"))
+			errs = append(errs, errors.New("WithReplayHorizon: the time function must not be nil"))
 		}
 		if c.retention != nil && *c.horizon > *c.retention {
-			errs = append(errs, errors.New("WithReplayHorizon: events between the retention and the horizon "+
-				"would be processed twice; raise WithRetention"))
+			errs = append(errs, errors.New("WithReplayHorizon: the horizon is longer than the retention period, "+
+				"so an event whose claim has expired could be processed twice; increase WithRetention"))
 		}
 	}
 
@@ -191,18 +193,19 @@ func (c *config) validateProcessingOptions() []error {
 
 	for _, observer := range c.observers {
 		if observer == nil {
-			errs = append(errs, errors.New("WithObservers: a function is nil"))
+			errs = append(errs, errors.New("WithObservers: an observer must not be nil"))
 		}
 	}
 
 	if c.retries < 0 {
-		errs = append(errs, fmt.Errorf("WithRetries: %d is negative", c.retries))
+		errs = append(errs, fmt.Errorf("WithRetries: the number of retries must not be negative, got %d", c.retries))
 	}
 	if c.maxHold <= 0 {
 		errs = append(errs, errors.New("WithMaxHold: the duration must be positive"))
 	}
 	if c.logger == nil {
-		errs = append(errs, errors.New("WithLogger: the logger is nil; use watermill.NopLogger{} for silence"))
+		errs = append(errs, errors.New("WithLogger: the logger must not be nil; "+
+			"pass watermill.NopLogger{} to disable logging"))
 	}
 
 	return errs

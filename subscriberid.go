@@ -16,8 +16,8 @@ func (c *config) subscriberIDOf(handler string) (string, error) {
 		id = *c.subscriberID
 
 	case handler == "":
-		return "", fmt.Errorf("%w: the handler has no subscriber ID, because it runs without a router; "+
-			"use WithSubscriberID", ErrSetup)
+		return "", fmt.Errorf("%w: the handler has no subscriber ID because it's running without a router; "+
+			"set the ID with WithSubscriberID", ErrSetup)
 
 	case c.subscriberIDs[handler] != "":
 		id = c.subscriberIDs[handler]
@@ -29,7 +29,8 @@ func (c *config) subscriberIDOf(handler string) (string, error) {
 		}
 
 	case c.subscriberIDs != nil:
-		return "", fmt.Errorf("%w: handler %q is not in WithSubscriberIDs; add it, with its old ID if you renamed it",
+		return "", fmt.Errorf("%w: handler %q is missing from the WithSubscriberIDs map; "+
+			"add an entry, using the old subscriber ID if you renamed the handler",
 			ErrSetup, handler)
 
 	default:
@@ -37,7 +38,7 @@ func (c *config) subscriberIDOf(handler string) (string, error) {
 	}
 
 	if err := event.CheckID(id, MaxSubscriberIDLength); err != nil {
-		return "", fmt.Errorf("%w: subscriber ID %q: %w; give the handler another name", ErrSetup, id, err)
+		return "", fmt.Errorf("%w: invalid subscriber ID %q: %w; rename the handler", ErrSetup, id, err)
 	}
 	return id, nil
 }
@@ -49,7 +50,7 @@ func (c *config) checkNotReserved(handler, id string) error {
 	for renamed, reservedID := range c.subscriberIDs {
 		if reservedID == id {
 			return fmt.Errorf("%w: handlers %q and %q share subscriber ID %q and would skip each other's events; "+
-				"WithSubscriberIDs keeps that ID for the first, so give the second another name",
+				"rename the second handler, since WithSubscriberIDs reserves that ID for the first",
 				ErrSetup, renamed, handler, id)
 		}
 	}
@@ -60,7 +61,8 @@ func (c *config) checkNotReserved(handler, id string) error {
 // parking.Subscriber is invalid or contradicts the options.
 func (c *config) checkParkingID(handler, id string) error {
 	if err := event.CheckID(id, MaxSubscriberIDLength); err != nil {
-		return fmt.Errorf("%w: the subscriber ID of handler %q in parking.Subscriber: %w", ErrSetup, handler, err)
+		return fmt.Errorf("%w: invalid subscriber ID passed to parking.Subscriber for handler %q: %w",
+			ErrSetup, handler, err)
 	}
 
 	mappedID, isMapped := c.subscriberIDs[handler]
@@ -68,14 +70,15 @@ func (c *config) checkParkingID(handler, id string) error {
 	var mismatch string
 	switch {
 	case c.subscriberID != nil && *c.subscriberID != id:
-		mismatch = fmt.Sprintf("%q in WithSubscriberID; "+
-			"use parking.Wrap, and give the option the ID that has its claims", *c.subscriberID)
+		mismatch = fmt.Sprintf("%q in WithSubscriberID; switch to parking.Wrap, "+
+			"and pass WithSubscriberID the ID that the handler's claims are stored under", *c.subscriberID)
 	case isMapped && mappedID != id:
-		mismatch = fmt.Sprintf("%q in WithSubscriberIDs; "+
-			"use parking.Wrap, and give the map the ID that has its claims", mappedID)
+		mismatch = fmt.Sprintf("%q in WithSubscriberIDs; switch to parking.Wrap, "+
+			"and map the handler to the ID that its claims are stored under", mappedID)
 	case c.lacksPrefix(id):
-		mismatch = fmt.Sprintf("WithSubscriberPrefix sets %q; use parking.Wrap, and if the ID already has claims, "+
-			"replace the prefix by WithSubscriberIDs with every handler", *c.subscriberPrefix)
+		mismatch = fmt.Sprintf("WithSubscriberPrefix requires the prefix %q; switch to parking.Wrap, "+
+			"and if the ID already has claims, "+
+			"replace the prefix with a WithSubscriberIDs map that lists every handler", *c.subscriberPrefix)
 	default:
 		return nil
 	}

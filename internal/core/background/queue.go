@@ -11,7 +11,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-var errInterrupted = errors.New("a statement was too slow while other purges were waiting")
+var errInterrupted = errors.New("a slow purge statement was interrupted to let other purges run")
 
 // Queue makes the purges of one database take turns, so that together they use one connection. It's
 // safe for concurrent use.
@@ -104,7 +104,7 @@ func (q *Queue) takeTurn(ctx context.Context, step Step, timeout time.Duration) 
 
 	release, err := q.turn.acquire(ctx)
 	if err != nil {
-		return false, fmt.Errorf("wait for other purges: %w", err)
+		return false, fmt.Errorf("wait for other purges to release the database connection: %w", err)
 	}
 	defer release()
 

@@ -41,8 +41,9 @@ func ReplaceTx(value, tx any) (any, error) {
 
 	wrapper := reflect.Indirect(subscriberTx)
 	if !canWrap(wrapper, eventTx.Type()) {
-		return nil, fmt.Errorf("%w: the handler uses the transaction of watermill-sql's subscriber, "+
-			"which commits apart from the claim; use the store's DB() or package sqlstore", fault.ErrNoTx)
+		return nil, fmt.Errorf("%w: the handler is using the watermill-sql subscriber's transaction, "+
+			"which commits separately from the event's claim, so a crash could lose the handler's writes; "+
+			"use store.DB() instead, or switch to package sqlstore", fault.ErrNoTx)
 	}
 
 	// Change a copy, because the subscriber still has to commit its own transaction.

@@ -48,7 +48,8 @@ func (c *Context) RunAfterCommit(
 
 	for _, callback := range callbacks {
 		if err := fault.Guard(func() error { return callback(ctx) }); err != nil {
-			const line = "idempotency: function of AfterCommit failed; the event stays committed"
+			const line = "idempotency: function of AfterCommit failed; " +
+				"the event has already committed, and the callback won't be retried"
 			c.Logger.Error(line, err, info().Fields())
 		}
 	}

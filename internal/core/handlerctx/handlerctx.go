@@ -202,7 +202,7 @@ func (c *Context) Fields() watermill.LogFields {
 // errNoHandler is allocated once, because the stores get it for every statement that runs outside a
 // handler.
 var errNoHandler = fmt.Errorf("idempotency: %w; "+
-	"install the middleware on this handler and use the context of its message", fault.ErrNoTx)
+	"install the middleware on this handler, and pass msg.Context() or a context derived from it", fault.ErrNoTx)
 
 // withRunningHandler calls fn with the Context that ctx belongs to, and holds that Context's lock
 // during the call. It returns an error instead if there is no handler, or if the handler has
@@ -215,7 +215,8 @@ func withRunningHandler(ctx context.Context, fn func(c *Context)) error {
 
 	wasRunning := c.ifRunning(fn)
 	if !wasRunning {
-		return fmt.Errorf("idempotency: event %q: %w; the handler has returned", c.Key.EventID, fault.ErrTxEnded)
+		return fmt.Errorf("idempotency: event %q: %w because the handler has already returned",
+			c.Key.EventID, fault.ErrTxEnded)
 	}
 	return nil
 }

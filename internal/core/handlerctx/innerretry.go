@@ -69,7 +69,7 @@ func (c *Context) Enter(handlerID *byte, msg *message.Message) error {
 
 	if slices.Contains(c.runs, run) {
 		c.rollbackCause = fmt.Errorf("%w: the handler ran twice in one transaction; "+
-			"use Install, or put middleware.Retry outside of this middleware", fault.ErrSetup)
+			"use Install, or add middleware.Retry before the idempotency middleware", fault.ErrSetup)
 		return c.rollbackCause
 	}
 	c.runs = append(c.runs, run)

@@ -60,9 +60,10 @@ func (c *Context) NoteOutgoing(outbox, topic string, messages []*message.Message
 		key := outgoingKey{outbox: outbox, topic: topic, eventID: id}
 		if c.outgoing[key] {
 			c.addMistakeLocked(mistake{
-				label:  logs.SameOutgoingID,
-				advice: "give each message its own role in OutgoingID, for example with a line number",
-				cause:  fmt.Errorf("topic %q has event ID %q twice", topic, id),
+				label: logs.SameOutgoingID,
+				advice: "give each message its own event ID by passing a different role to OutgoingID, " +
+					"such as one that includes the line item number",
+				cause: fmt.Errorf("topic %q received two messages with event ID %q", topic, id),
 			})
 		}
 

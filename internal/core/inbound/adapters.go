@@ -12,7 +12,8 @@ import (
 // absent.
 
 // ErrLost returns a message to its subscriber without counting as a handler failure.
-var ErrLost = errors.New("the subscriber can no longer ack the message; the broker redelivers it")
+var ErrLost = errors.New("the subscriber lost its partition or channel and can't ack the message; " +
+	"the broker will redeliver the message")
 
 // IsLost reports whether the subscriber can no longer ack the message, having lost its partition or
 // channel. Unlike the cancellation of Ctx, this doesn't interrupt a handler or external call that

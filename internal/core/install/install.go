@@ -116,7 +116,7 @@ func New(config Config) *Installer {
 //nolint:contextcheck,nolintlint // Each message has its own context. Without this line, the linter reports all callers.
 func (i *Installer) Install(router *message.Router, handlers ...string) {
 	if router.IsRunning() {
-		const line = "idempotency: Install has no effect after router.Run; call it before"
+		const line = "idempotency: Install has no effect after router.Run; call Install before starting the router"
 		i.Logger.Error(logs.RecordMistake(logs.LateInstall, line), nil, nil)
 		return
 	}
@@ -179,12 +179,12 @@ func (i *Installer) checkNames(names selection, handlers []string) []error {
 	for _, name := range names {
 		switch {
 		case !slices.Contains(handlers, name):
-			errs = append(errs, fmt.Errorf("%w: the router has no handler %q; it has %q; "+
-				"if you add that handler later or only with some settings, protect it with WithHandlers instead",
+			errs = append(errs, fmt.Errorf("%w: the router has no handler named %q (its handlers are %q); "+
+				"to protect a handler that's added later or conditionally, use WithHandlers instead",
 				fault.ErrSetup, name, handlers))
 		case !i.passesFilter(name):
-			errs = append(errs, fmt.Errorf("%w: WithHandlers leaves out handler %q, which Install names; "+
-				"list the protected handlers in only one place", fault.ErrSetup, name))
+			errs = append(errs, fmt.Errorf("%w: handler %q was passed to Install but is excluded by WithHandlers; "+
+				"select the protected handlers in only one of the two places", fault.ErrSetup, name))
 		}
 	}
 	return errs
@@ -226,8 +226,10 @@ func (i *Installer) idOwner(names selection, handler string) string {
 func checkSingleMiddleware(handler string, own *installation, installations []*installation) error {
 	for _, other := range installations {
 		if other != own && other.covers(handler) {
-			return fmt.Errorf("%w: handler %q has two middlewares, and the options of one would be ignored; "+
-				"name the handlers of each in Install", fault.ErrSetup, handler)
+			return fmt.Errorf("%w: two idempotency middlewares are installed on handler %q, "+
+				"so one middleware's options would be ignored; "+
+				"in each Install call, list only the handlers that the middleware should protect",
+				fault.ErrSetup, handler)
 		}
 	}
 	return nil

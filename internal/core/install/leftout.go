@@ -69,7 +69,7 @@ func (n *noCoverageNotice) logIfDue(logger watermill.LoggerAdapter) {
 	}
 
 	n.once.Do(func() {
-		logger.Info("idempotency: no handler is protected so far; "+
-			"if one should be, correct the function of WithHandlers", nil)
+		logger.Info("idempotency: none of the router's handlers is protected yet; "+
+			"if that's unexpected, check the function passed to WithHandlers", nil)
 	})
 }

@@ -83,7 +83,7 @@ func (i *Installer) subscriptionOf(arrival *inbound.Arrival) inbound.Subscriptio
 // return the message to the broker either, because it may be a copy.
 func (i *Installer) holdWithoutContext() error {
 	err := fmt.Errorf("%w: outer middleware replaced the message's context; "+
-		"derive the new one from msg.Context(), and copy messages with CopyWithContext", fault.ErrSetup)
+		"derive new contexts from msg.Context(), and copy messages with CopyWithContext", fault.ErrSetup)
 
 	removeHold := i.Outages.Holds.AddUnidentified(err)
 	defer removeHold()

@@ -53,21 +53,24 @@ func (in *installation) logPredecessors(ctx context.Context, id, topic string, r
 	ids, schemas, err := in.installer.History.FindPredecessors(ctx, id, topic)
 	if err != nil {
 		// The handler works without this check, and its events will report any database problem.
-		logger.Debug("idempotency: cannot look for earlier claims of a handler",
+		logger.Debug("idempotency: can't check whether the handler has claims under another subscriber ID or schema",
 			fields.Add(watermill.LogFields{"err": err.Error()}))
 	}
 
 	ids = in.removeIDsInUse(ids, routerHandlers)
 	if len(ids) > 0 {
-		const line = "idempotency: the subscriber ID is new, so old events count as new; " +
-			"if this handler had another ID, keep that with WithSubscriberIDs"
-		logger.Error(line, fmt.Errorf("other subscriber IDs with claims of the topic: %q", ids), fields)
+		const line = "idempotency: the subscriber ID is new, so redelivered events may be processed again; " +
+			"if the handler used to have a different ID, keep the old ID with WithSubscriberIDs " +
+			"(see docs/troubleshooting.md#claims-are-missing-at-startup)"
+		logger.Error(line, fmt.Errorf("other subscriber IDs have claims for this topic: %q", ids), fields)
 	}
 
 	if len(schemas) > 0 {
-		const line = "idempotency: the subscriber ID has claims only in another schema, so old events count as new; " +
-			"unless this is a new tenant, name that schema with WithSchema"
-		logger.Error(line, fmt.Errorf("schemas with claims of the subscriber ID: %s", schemas), fields)
+		const line = "idempotency: the subscriber ID has claims only in another schema, " +
+			"so redelivered events may be processed again; " +
+			"unless this is a new tenant, pass that schema to WithSchema " +
+			"(see docs/troubleshooting.md#claims-are-missing-at-startup)"
+		logger.Error(line, fmt.Errorf("schemas with claims for this subscriber ID: %s", schemas), fields)
 	}
 }
 

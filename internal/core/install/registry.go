@@ -180,8 +180,9 @@ func checkOwnerLocked(entry *registration) error {
 	for _, owner := range registry.owners[entry.subscriberKey] {
 		if owner != entry.owner {
 			return fmt.Errorf("%w: handlers %q and %q share subscriber ID %q and would skip each other's events; "+
-				"give each its own with WithSubscriberPrefix, and keep an ID that has claims with WithSubscriberIDs; "+
-				"if they share their claims on purpose, name both in one Install",
+				"use WithSubscriberPrefix to give each handler its own ID, "+
+				"and WithSubscriberIDs to keep an ID that already has claims; "+
+				"if the handlers are meant to share claims, pass both names to one Install call",
 				fault.ErrSetup, owner, entry.owner, entry.id)
 		}
 	}

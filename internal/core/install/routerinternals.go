@@ -74,8 +74,9 @@ func (d *decorator) wrapPublisher(pub message.Publisher) (message.Publisher, err
 
 func (d *decorator) wrapSubscriber(sub message.Subscriber) (message.Subscriber, error) {
 	if !d.expectsSubscriber {
-		return nil, fmt.Errorf("idempotency: %w: this Watermill starts handlers in an unknown way, "+
-			"so messages could reach the wrong publisher; use a version from docs/versions.md", fault.ErrSetup)
+		return nil, fmt.Errorf("idempotency: %w: this version of Watermill starts handlers in an unexpected way, "+
+			"so messages could go to the wrong publisher; "+
+			"switch to a tested version (see docs/versions.md#tested-watermill-adapters-and-drivers)", fault.ErrSetup)
 	}
 
 	d.beforeHandlerStart()

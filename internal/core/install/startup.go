@@ -99,14 +99,15 @@ func (in *installation) logLeftOutHandlers(handlers []string, installations []*i
 		return
 	}
 
-	const prefix = "idempotency: these handlers are left out, so they may process an event twice: "
-	fields := watermill.LogFields{"note": "handlers that you add after router.Run are not listed"}
+	const prefix = "idempotency: these handlers are left out of deduplication and may process an event twice: "
+	fields := watermill.LogFields{"note": "handlers added after router.Run aren't listed"}
 	in.installer.Logger.Info(prefix+strings.Join(leftOut, ", "), fields)
 }
 
 // logUnknownIDs reports a store option that has no effect because no handler has its subscriber ID.
 func (in *installation) logUnknownIDs(mistake logs.Label, ids []string) {
-	line := "idempotency: " + string(mistake) + "; correct it, unless that handler comes later or has another router"
+	line := "idempotency: " + string(mistake) +
+		"; fix the ID, unless its handler is added later or runs on another router"
 
 	installer := in.installer
 	for _, id := range ids {
@@ -123,6 +124,6 @@ func (in *installation) logUnknownIDs(mistake logs.Label, ids []string) {
 		}
 
 		installer.Logger.Error(logs.RecordMistake(mistake, line),
-			fmt.Errorf("the handlers have the IDs %q", slices.Sorted(in.handlers.ids)), fields)
+			fmt.Errorf("the protected handlers' subscriber IDs are %q", slices.Sorted(in.handlers.ids)), fields)
 	}
 }

@@ -168,7 +168,9 @@ func (s *subscription) watchPause(ctx context.Context, subscriberID string) cont
 
 func (s *subscription) logCannotPause(topic string) {
 	const line = "idempotency: WithPause cannot find a handler, which therefore ignores pauses; " +
-		"add plugins that wrap subscribers before Install, and use a Watermill from docs/versions.md"
+		"if a router plugin wraps subscribers, add the plugin before calling Install; " +
+		"otherwise, switch to a tested version of Watermill " +
+		"(see docs/versions.md#tested-watermill-adapters-and-drivers)"
 	fields := watermill.LogFields{"topic": topic}
 	s.installation.installer.Logger.Error(logs.RecordMistake(logs.CannotPause, line), nil, fields)
 }

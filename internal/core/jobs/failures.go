@@ -22,9 +22,10 @@ import (
 // allEvents is the event ID that makes [FailureLog.Sweep] check every event.
 const allEvents = ""
 
-const notSavedMessage = "idempotency: operators cannot see why the event failed, because its error was not saved"
+const notSavedMessage = "idempotency: can't save an event's error, " +
+	"so the web UI and CLI won't show why the event failed"
 
-var errSlowSave = errors.New("the database is too slow; read the event's error in the log")
+var errSlowSave = errors.New("timed out waiting for the database; look for the event's error in the logs instead")
 
 // FailureLog is the part of a store that [Failures] uses.
 type FailureLog interface {
@@ -142,7 +143,7 @@ func (f *Failures) sweep(ctx context.Context, eventID string) {
 	err := fault.Guard(func() error { return f.log.Sweep(ctx, eventID) })
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		f.isSweepDue.Store(true)
-		f.logger.Debug("idempotency: errors of processed events are still stored",
+		f.logger.Debug("idempotency: can't delete the saved errors of events that have since been processed",
 			watermill.LogFields{"err": err.Error()})
 	}
 }

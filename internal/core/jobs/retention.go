@@ -109,7 +109,8 @@ func (r *Retention) purge(subscriberID string, run purgeRun) {
 		// ctx.Err.
 		timedOut := !time.Now().Before(deadline)
 		if deleted == 0 || !timedOut {
-			r.Logger.Error("idempotency: purge failed; the next one follows in an hour", err, fields)
+			const line = "idempotency: purge failed to delete expired claims; the next purge will run in an hour"
+			r.Logger.Error(line, err, fields)
 			return
 		}
 

@@ -29,7 +29,8 @@ func (s *Switch) poll(ctx context.Context) {
 		// report database problems themselves.
 		isBlocked := err != nil && s.IsPaused() && ctx.Err() == nil
 		if isBlocked && !wasBlocked {
-			const line = "idempotency: cannot read whether the handler is paused, so it waits; check the database"
+			const line = "idempotency: can't check whether the handler is paused; " +
+				"it won't process events until the check succeeds, so make sure the database is available"
 			s.logger.Error(line, err, nil)
 		}
 		wasBlocked = isBlocked
@@ -50,12 +51,12 @@ func (s *Switch) refreshState(ctx context.Context, poll *background.Poll) error 
 	switch {
 	case isPaused && previous != statePaused:
 		s.beginPhase(ctx, statePaused)
-		s.logger.Info("idempotency: the handler is paused; to start it, run idempotency resume", nil)
+		s.logger.Info("idempotency: the handler is paused; to resume it, run: idempotency resume SUBSCRIBER", nil)
 
 	case !isPaused && previous != stateActive:
 		s.beginPhase(ctx, stateActive)
 		if previous == statePaused {
-			s.logger.Info("idempotency: the handler is resumed", nil)
+			s.logger.Info("idempotency: the handler has resumed", nil)
 		}
 	}
 	return nil
@@ -116,7 +117,7 @@ func (s *Switch) deleteHeartbeat(ctx context.Context, beat heartbeat) {
 // event holds the only write lock. The CLI waits for that lock instead of relying on heartbeats.
 func (s *Switch) logHeartbeatFailure(ctx context.Context, err error) {
 	if ctx.Err() == nil {
-		s.logger.Info("idempotency: cannot note in the database whether events of a paused handler still run",
+		s.logger.Info("idempotency: can't update the heartbeat that shows whether a paused handler is still running",
 			watermill.LogFields{"err": err.Error()})
 	}
 }

@@ -101,7 +101,8 @@ func (r *resubscriber) subscribeWhenActive(ctx context.Context) (*subscription, 
 		}
 
 		if !hasLogged && ctx.Err() == nil {
-			const line = "idempotency: cannot subscribe after a pause; trying again until the broker accepts"
+			const line = "idempotency: cannot subscribe after a pause; " +
+				"retrying until the broker accepts the subscription"
 			r.pause.logger.Error(line, err, nil)
 			hasLogged = true
 		}

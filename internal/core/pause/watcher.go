@@ -114,8 +114,8 @@ func (w *Watcher) logIfPaused(subscriberID string, handler *handlerState) {
 
 	wasPaused := handler.wasPaused.Swap(isPaused)
 	if isPaused && !wasPaused {
-		const line = "idempotency: the handler is paused, but this instance goes on; " +
-			"stop it, or use WithPause and Install"
+		const line = "idempotency: the handler is paused, but this instance is still processing its events; " +
+			"stop the instance, or enable pausing with WithPause and Install"
 		w.Logger.Error(line, nil, watermill.LogFields{"subscriber": subscriberID})
 	}
 }

@@ -50,7 +50,7 @@ func summarize(holds []hold, now time.Time) string {
 	}
 
 	if len(holds) > 0 {
-		lines = append(lines, "idempotency: this list leaves out "+formatMessageCount(holds))
+		lines = append(lines, "idempotency: also holding "+formatMessageCount(holds)+" not listed above")
 	}
 	return strings.Join(lines, "\n")
 }
@@ -84,7 +84,7 @@ func describeGroup(group []hold, now time.Time) string {
 	words := strings.Fields(fault.Shorten(latest.err).Error())
 	cause := strings.Join(words, " ")
 
-	return fmt.Sprintf("idempotency: %s holds %s since %s (%v), waiting for %s; last error: %s",
+	return fmt.Sprintf("idempotency: %s has been holding %s since %s (%v), waiting for %s; last error: %s",
 		handler, formatMessageCount(group), since, waited, latest.reason, cause)
 }
 

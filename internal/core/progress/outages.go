@@ -96,7 +96,7 @@ func (o *Outages) closeRecovered(hasRecovered func(fault.Reason) bool) {
 		}
 
 		delete(o.open, reason)
-		o.Logger.Info("idempotency: no message waits for "+string(reason)+" any more", watermill.LogFields{
+		o.Logger.Info("idempotency: no message waits for "+string(reason)+" any longer", watermill.LogFields{
 			"after":    time.Since(current.since).Round(time.Second),
 			"messages": current.total,
 		})

@@ -25,12 +25,12 @@ const (
 
 // These hints are logged when a handler hangs.
 const (
-	timeoutHint = "add middleware.Timeout, and pass msg.Context() to all that the handler waits for; "
+	timeoutHint = "add middleware.Timeout, and pass msg.Context() to every blocking call in the handler; "
 
-	hungEventHint = timeoutHint + "to give up this event, run: idempotency skip SUBSCRIBER ID"
+	hungEventHint = timeoutHint + "to skip this event, run: idempotency skip SUBSCRIBER ID"
 
-	hungBatchHint = timeoutHint + "to find the one event that hangs, restart with " + wait.OneByOneVariable + "=1; " +
-		"to give up that event, run: idempotency skip SUBSCRIBER ID"
+	hungBatchHint = timeoutHint + "to find out which event in the batch is hanging, restart with " +
+		wait.OneByOneVariable + "=1; to skip that event, run: idempotency skip SUBSCRIBER ID"
 )
 
 // SelfWaiter is a transaction that can detect that it's blocking its own handler.
@@ -98,7 +98,8 @@ func (w *Watch) logIfSelfWaiting(ctx context.Context, tx SelfWaiter) (hasLogged 
 		return false
 	}
 
-	line := logs.RecordMistake(logs.SelfWait, "idempotency: handler waits for itself")
+	line := logs.RecordMistake(logs.SelfWait,
+		"idempotency: handler waits for itself; it needs a lock or connection that its own transaction is holding")
 	w.Outages.Logger.Error(line, err, w.logFields())
 	return true
 }
@@ -117,7 +118,7 @@ func (w *Watch) reportStall(phase fault.Reason) {
 		}
 	}
 
-	err := fmt.Errorf("it takes longer than %v", limits.NoProgress)
+	err := fmt.Errorf("the wait has lasted more than %v", limits.NoProgress)
 	w.reportWaitWithFields(reason, err, fields)
 
 	// An event that is waiting for its publisher has already been reported as processed.

@@ -10,8 +10,9 @@ import (
 )
 
 // errBreaksConnection means that an event kept losing its connection while the database was up.
-var errBreaksConnection = errors.New("the event loses its connection each time, while others stay open; " +
-	"check timeouts and size limits of the driver and the server")
+var errBreaksConnection = errors.New("the event loses its connection each time it runs, " +
+	"while other database connections stay open; " +
+	"check the timeouts and size limits in your driver and database server")
 
 // streak is a series of failures that either the event or the database could have caused: all
 // unclear errors, or all lost connections.

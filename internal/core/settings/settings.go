@@ -81,27 +81,28 @@ func resolveHandler(ctx context.Context, own Handler) Handler {
 // don't count as wiring mistakes, which would raise an alert.
 func (r *reader) logUnsafeSettings(s compat.Settings) {
 	if s.HasNoGroup {
-		r.log("the subscriber has no consumer group; set ConsumerGroup, "+
-			"as docs/guides/kafka.md#an-existing-subscriber shows",
-			errors.New("without one, Kafka does not remember which events are unfinished when the service stops"))
+		r.log("the subscriber has no consumer group; "+
+			"set ConsumerGroup (see docs/guides/kafka.md#an-existing-subscriber)",
+			errors.New("without a consumer group, Kafka can't redeliver events that were unfinished at shutdown"))
 	}
 
 	if s.StartsAtNewest {
-		r.log("the subscriber starts at OffsetNewest; commit the group's offsets, and then set OffsetOldest, "+
-			"as docs/guides/kafka.md#an-existing-subscriber shows",
-			errors.New("it skips the events of each partition without an offset, such as those of a new topic"))
+		r.log("the subscriber starts at OffsetNewest; commit the consumer group's offsets, "+
+			"then switch to OffsetOldest (see docs/guides/kafka.md#an-existing-subscriber)",
+			errors.New("existing events will be skipped on any partition with no committed offset, as in a new topic"))
 	}
 
 	if s.DropsNacked {
-		r.log("the subscriber has NoRequeueOnNack; "+
-			"turn that off, and let parking.Wrap or a PoisonQueue take failed events",
-			errors.New("at a shutdown or in an outage, RabbitMQ drops healthy events or makes dead letters of them"))
+		r.log("the subscriber has NoRequeueOnNack enabled; unless the queue has a dead-letter exchange, "+
+			"add parking.Wrap or a PoisonQueue for failed events and then turn the setting off "+
+			"(see docs/guides/rabbitmq.md#keep-an-existing-dead-letter-exchange)",
+			errors.New("RabbitMQ will drop or dead-letter healthy events that are nacked during a shutdown or outage"))
 	}
 
 	if s.HasTransientQueue {
-		r.log("the queue does not survive a restart; replace it with a durable one that has a fixed name, "+
-			"as docs/guides/rabbitmq.md#replace-a-queue shows",
-			errors.New("without Durable, or with AutoDelete or Exclusive, RabbitMQ deletes a queue with its events"))
+		r.log("the queue does not survive a restart; replace it with a durable queue that has a fixed name "+
+			"(see docs/guides/rabbitmq.md#replace-a-queue)",
+			errors.New("the queue is non-durable, auto-delete or exclusive, so RabbitMQ will delete it and its events"))
 	}
 }
 

@@ -101,15 +101,15 @@ func (l *Log) Starting(info event.Info, eventIDs ...string) {
 
 	switch {
 	case l.logsEveryEvent:
-		l.logger.Info(Prefix+"an event", info.BatchFields(eventIDs))
+		l.logger.Info(Prefix+"processing an event", info.BatchFields(eventIDs))
 
 	case state == suspectRetry:
 		l.retries[info.Key] = quietRetry
-		l.logger.Info(Prefix+"a parked event whose last retry never ended", info.BatchFields(eventIDs))
+		l.logger.Info(Prefix+"processing a parked event whose last retry never ended", info.BatchFields(eventIDs))
 
 	case state == notRetry && !l.started[sub]:
 		l.started[sub] = true
-		l.logger.Info(Prefix+"its first event", info.BatchFields(eventIDs))
+		l.logger.Info(Prefix+"processing its first event", info.BatchFields(eventIDs))
 	}
 }
 

@@ -47,8 +47,9 @@ func (e *End) LogIfCutShort(handlerCtx *handlerctx.Context) {
 		return
 	}
 
-	const line = "idempotency: handler returned nil after its context had ended, so work may be missing; " +
-		"check the event as docs/troubleshooting.md says"
+	const line = "idempotency: handler returned nil after its context had ended, so some of its work may be missing; " +
+		"check the event's writes and messages " +
+		"(see docs/troubleshooting.md#a-handler-returned-nil-after-its-context-was-canceled)"
 	handlerCtx.Logger.Error(line, e.contextErr, handlerCtx.Fields())
 }
 

@@ -9,14 +9,15 @@ import (
 )
 
 // ackDeadlineSettings tells the user what each broker adapter calls its ack deadline.
-const ackDeadlineSettings = "the ack deadline: AckDeadline of watermill-sql, AckWaitTimeout of watermill-nats, " +
-	"MaxIdleTime of watermill-redisstream or VisibilityTimeout of SQS"
+const ackDeadlineSettings = "the ack deadline (AckDeadline in watermill-sql, AckWaitTimeout in watermill-nats, " +
+	"MaxIdleTime in watermill-redisstream, VisibilityTimeout in SQS)"
 
 // EarlyAck warns that a message was acked before its transaction committed.
 func (l *Listener) EarlyAck(info event.Info) {
 	l.earlyAckOnce.Do(func() {
 		const line = "idempotency: message acked before its transaction committed; " +
-			"remove middleware.InstantAck and let only the router ack"
+			"a crash or rollback would lose the event, " +
+			"so remove middleware.InstantAck and any calls to msg.Ack, and let the router ack"
 		l.Logger.Error(logs.RecordMistake(logs.EarlyAck, line), nil, info.Fields())
 	})
 }
@@ -25,7 +26,7 @@ func (l *Listener) EarlyAck(info event.Info) {
 func (l *Listener) SlowHandler(handler, subscriberID string) {
 	l.slowHandlerOnce.Do(func() {
 		const line = "idempotency: handler takes longer than the broker waits for the ack, " +
-			"so events are redelivered; raise " + ackDeadlineSettings
+			"so events are being redelivered; increase " + ackDeadlineSettings
 		l.Logger.Error(line, nil, watermill.LogFields{"handler": handler, "subscriber": subscriberID})
 	})
 }
@@ -39,7 +40,7 @@ func (l *Listener) checkSlowDuplicate(result event.Result) {
 
 	l.slowDuplicateOnce.Do(func() {
 		const line = "idempotency: event arrived again while its handler was running; " +
-			"if the broker redelivered it, raise " + ackDeadlineSettings
+			"if the broker redelivered the event, increase " + ackDeadlineSettings
 		l.Logger.Info(line, result.Fields())
 	})
 }

@@ -50,8 +50,8 @@ func (l *Listener) byteOrderMarkWarning(msg *message.Message, plainID string) (i
 		return idWarning{}, false
 	}
 
-	const line = "idempotency: a byte order mark changes the ID of a CloudEvent, " +
-		"so repeats may be processed twice; remove the mark in the producer, or set WithKey(CloudEventKey)"
+	const line = "idempotency: a byte order mark changes the ID of a CloudEvent, so repeats may be processed twice; " +
+		"remove the byte order mark in the producer, or use WithKey(CloudEventKey)"
 	return idWarning{label: logs.ByteOrderMark, line: line}, true
 }
 
@@ -64,6 +64,6 @@ func unusedIDWarning(msg *message.Message) (idWarning, bool) {
 	}
 
 	const format = "idempotency: using the UUID although the message has %s, so repeats may be processed twice; " +
-		"set WithKey(%s), or WithKey(UUIDKey) if repeats keep their UUID"
+		"use WithKey(%s) to deduplicate on that ID, or WithKey(UUIDKey) if resent events keep their UUID"
 	return idWarning{label: logs.UnusedID(overlooked), line: fmt.Sprintf(format, overlooked, suggestedKey)}, true
 }

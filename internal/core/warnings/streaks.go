@@ -25,7 +25,7 @@ func (l *Listener) checkFailureStreak(handler *handlerState, result event.Result
 	reachedLimit := handler.failures.add(result.EventID)
 	if reachedLimit {
 		const line = "idempotency: many events fail in a row; " +
-			"return idempotency.Unavailable(err) if another service is down, " +
+			"have the handler return idempotency.Unavailable(err) if a service it depends on is down, " +
 			"or idempotency.Permanent(err) if no retry can help"
 		l.Logger.Error(line, nil, watermill.LogFields{"handler": result.Handler, "subscriber": result.SubscriberID})
 	}
@@ -50,8 +50,9 @@ func (l *Listener) checkDuplicateStreak(result event.Result) {
 
 	wasLogged := subscriber.hasLoggedReplay.Swap(true)
 	if !wasLogged {
-		const line = "idempotency: skipping many duplicates in a row, which is normal in a replay; " +
-			"if you are rebuilding emptied tables, delete the subscriber's claims with Purge and start over"
+		const line = "idempotency: skipping many duplicates in a row, which is normal during a replay; " +
+			"if you're rebuilding tables from scratch, delete the handler's claims with Purge " +
+			"and restart the rebuild (see docs/guides/rebuild.md#rebuild-in-place)"
 		l.Logger.Info(line, watermill.LogFields{"subscriber": result.SubscriberID, "duplicates": limits.ManyDuplicates})
 	}
 }

@@ -18,8 +18,8 @@ import (
 // This file warns about writes and messages that bypass the event's transaction. They don't commit
 // or roll back with the claim, so they can be lost or applied twice.
 
-var errUnprotected = errors.New("writes are not protected; " +
-	"if that is intended, name the handler in idempotency.WithUnprotectedWrites")
+var errUnprotected = errors.New("writes are not protected by the event's transaction; " +
+	"if that's intentional, pass the handler's name to idempotency.WithUnprotectedWrites")
 
 // missWarnings holds the warning for each [handlerctx.Miss].
 var missWarnings = [...]struct {
@@ -31,39 +31,40 @@ var missWarnings = [...]struct {
 		label: logs.NoContext,
 		cause: errUnprotected,
 		line: "idempotency: statement ran without the message's context, outside the event's transaction; " +
-			"pass msg.Context(), in GORM with db.WithContext",
+			"pass msg.Context() to every query (in GORM, use db.WithContext)",
 	},
 	handlerctx.KeptConn: {
 		label: logs.KeptConn,
 		cause: errUnprotected,
 		line: "idempotency: a Conn or Tx was first used without the message's context, " +
-			"so a retry repeats its writes; " +
-			"get it inside the handler, and pass msg.Context(), as with BeginTx in place of Begin",
+			"so a retry repeats its writes; open the Conn or Tx inside the handler with msg.Context(), " +
+			"for example by calling BeginTx instead of Begin",
 	},
 	handlerctx.OtherStore: {
 		label: logs.OtherStore,
 		cause: errUnprotected,
 		line: "idempotency: handler wrote through the DB of another store, so a retry repeats that write; " +
-			"use the DB of the event's store, or give each database its own handler as docs/guides/stores.md shows",
+			"use the DB of the store that you passed to idempotency.New, " +
+			"or give each database its own handler (see docs/guides/stores.md#two-databases)",
 	},
 	handlerctx.NoMessageContext: {
 		label: logs.NoMessageContext,
 		cause: errUnprotected,
 		line: "idempotency: message was published without the handler's context, so it leaves before the commit; " +
-			"pass msg.Context() to its SetContext, or to your bus",
+			"pass the incoming message's context to the outgoing message's SetContext, or to your CQRS bus",
 	},
 	handlerctx.RefusedWithoutContext: {
 		label: logs.RefusedWithoutContext,
 		cause: fault.ErrNoTx,
 		line: "idempotency: outbox refused a message without the handler's context; " +
-			"pass msg.Context() to its SetContext, or to your bus",
+			"pass the incoming message's context to the outgoing message's SetContext, or to your CQRS bus",
 	},
 	handlerctx.TooLate: {
 		label: logs.TooLate,
 		cause: fault.ErrTxEnded,
 		line: "idempotency: statement or message was refused, because its handler had returned, " +
-			"and the event counts as processed; " +
-			"wait for the goroutine in the handler, or leave the handler out of Install",
+			"and the event counts as processed; that work is lost, " +
+			"so make the handler wait for its goroutines before returning, or exclude the handler from Install",
 	},
 }
 
@@ -157,9 +158,12 @@ func (l *Listener) checkOuterTx(ctx context.Context, info event.Info) {
 	wasLogged := writes.hasOuterTx.Swap(true)
 	if !wasLogged {
 		const line = "idempotency: other middleware has a transaction open that commits after the claim, " +
-			"so a crash can lose the event; " +
-			"remove that middleware, or wrap the handler's function in it as docs/guides/one-transaction.md shows"
-		l.Logger.Error(logs.RecordMistake(logs.OuterTx, line), errUnprotected, info.Fields())
+			"so a crash can lose the event; remove that middleware, or apply it directly to the handler function " +
+			"(see docs/guides/one-transaction.md#transaction-middleware)"
+
+		// Unlike errUnprotected, this doesn't suggest silencing the warning, since events could be lost.
+		cause := errors.New("writes are not protected by the event's transaction")
+		l.Logger.Error(logs.RecordMistake(logs.OuterTx, line), cause, info.Fields())
 	}
 }
 
@@ -186,8 +190,8 @@ func (l *Listener) recordTxUse(handler *handlerState) {
 }
 
 func (l *Listener) logUnusedTx(result event.Result) {
-	const advice = "if it has written or published, give it store.DB() and outbox.Publisher; " +
-		"if it never does, leave it out of Install"
+	const advice = "if this handler writes to the database or publishes messages, " +
+		"make it use store.DB() and outbox.Publisher; otherwise, exclude it from Install"
 	fields := watermill.LogFields{
 		"handler":    result.Handler,
 		"subscriber": result.SubscriberID,

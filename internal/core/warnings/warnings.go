@@ -97,7 +97,7 @@ func (l *Listener) AlreadyClaimed(info event.Info, msg *message.Message) {
 	}
 
 	const line = "idempotency: " + string(logs.RepublishedEvent) +
-		"; return an error to retry the event, or give the message a new event ID with OutgoingID"
+		"; to retry the event, return an error instead, or give the published message a new event ID with OutgoingID"
 	cause := fmt.Errorf("event %q was published to topic %q", info.EventID, info.Topic)
 	l.Logger.Error(logs.RecordMistake(logs.RepublishedEvent, line), cause, info.Fields())
 }
@@ -105,7 +105,8 @@ func (l *Listener) AlreadyClaimed(info event.Info, msg *message.Message) {
 // InstalledTwice warns that a message has passed through the middleware twice.
 func (l *Listener) InstalledTwice(outer *handlerctx.Context) {
 	l.installedTwiceOnce.Do(func() {
-		l.Logger.Info("idempotency: middleware installed twice on this handler; using the outer one", outer.Fields())
+		l.Logger.Info("idempotency: middleware installed twice on this handler; only the outer one takes effect",
+			outer.Fields())
 	})
 }
 
@@ -119,7 +120,7 @@ func (l *Listener) TxTaken(c *handlerctx.Context) {
 	handler.retryCheck.Do(func() {
 		if handlerctx.HasInnerRetry() {
 			const line = "idempotency: middleware.Retry runs inside the transaction " +
-				"and may commit the writes of a failed run; remove it and use WithRetries"
+				"and may commit the writes of a failed run; remove middleware.Retry and use WithRetries instead"
 			l.Logger.Error(logs.RecordMistake(logs.InnerRetry, line), nil, c.Fields())
 		}
 	})
