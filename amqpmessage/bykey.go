@@ -134,13 +134,13 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 func (s *Subscriber) SubscribeInitialize(topic string) error {
 	channel, err := s.connection.openChannel()
 	if err != nil {
-		return fmt.Errorf("amqpmessage: declare the queue of %q: %w", topic, err)
+		return fmt.Errorf("amqpmessage: declare the queue for topic %q: %w", topic, err)
 	}
 
 	declareErr := s.declareTopology(channel, topic, s.config.Queue.GenerateName(topic))
 	closeErr := channel.Close()
 	if err := errors.Join(declareErr, closeErr); err != nil {
-		return fmt.Errorf("amqpmessage: declare the queue of %q: %w", topic, err)
+		return fmt.Errorf("amqpmessage: declare the queue for topic %q: %w", topic, err)
 	}
 	return nil
 }
@@ -160,11 +160,11 @@ func (s *Subscriber) Close() error {
 func validateSubscriber(config amqp.Config, n int, key func(*message.Message) string) error {
 	err := config.ValidateSubscriber()
 	if n < 1 {
-		err = errors.Join(err, fmt.Errorf("%d messages at once; use 1 or more", n))
+		err = errors.Join(err, fmt.Errorf("concurrency must be at least 1, got %d", n))
 	}
 	if key == nil {
-		err = errors.Join(err, errors.New("the ordering key function is nil; "+
-			"pass one, which may return the UUID if you need no order"))
+		err = errors.Join(err, errors.New("the ordering key function must not be nil; "+
+			"if order doesn't matter, pass a function that returns the message's UUID"))
 	}
 	return err
 }
@@ -182,7 +182,7 @@ func (s *Subscriber) declareTopology(channel *amqp091.Channel, topic, queue stri
 	defer func() {
 		if cause := recover(); cause != nil {
 			err = fmt.Errorf("the topology builder panicked: %v; "+
-				"check TopologyBuilder and QueueBind.GenerateRoutingKey", cause)
+				"check that the config sets TopologyBuilder and QueueBind.GenerateRoutingKey", cause)
 		}
 	}()
 

@@ -25,7 +25,7 @@ func TestParallelByKeyReportsMistakes(t *testing.T) {
 	config := amqp.NewDurableQueueConfig("amqp://localhost")
 
 	_, err := amqpmessage.ParallelByKey(config, 0, keyOf, nil)
-	require.ErrorContains(t, err, "use 1 or more")
+	require.ErrorContains(t, err, "concurrency must be at least 1")
 
 	_, err = amqpmessage.ParallelByKey(config, 1, nil, nil)
 	require.ErrorContains(t, err, "key function")

@@ -72,5 +72,5 @@ func (c *confirmChannel) unconfirmedCause() error {
 	default:
 	}
 
-	return errors.New("RabbitMQ refused the message; see whether its queue is full")
+	return errors.New("RabbitMQ rejected the message; check whether the destination queue is full")
 }

@@ -156,7 +156,7 @@ func (c *consumer) fetchesOneAtATimeLocked() bool {
 func (c *consumer) logSettleError(err error) {
 	if c.settleLogThrottle.allow(err) {
 		fields := c.sub.logFields.Add(watermill.LogFields{"error": err})
-		c.sub.logger.Info("Connection lost before the ack; RabbitMQ redelivers the message", fields)
+		c.sub.logger.Info("Connection lost before the message was acked or nacked; RabbitMQ will redeliver it", fields)
 	}
 }
 

@@ -99,7 +99,7 @@ func (s *subscription) retryDecoding(ctx context.Context, pending *pendingDecode
 		"message_id":   pending.delivery.MessageId,
 	})
 	if s.mayBeTemporary(err) {
-		s.logger.Error("Cannot read message; trying again", err, fields)
+		s.logger.Error("Cannot decode message; retrying", err, fields)
 	}
 
 	for s.mayBeTemporary(err) {
@@ -172,13 +172,15 @@ func (s *subscription) skipUndecodable(
 	fields watermill.LogFields,
 ) {
 	if hasDeadLetterExchange(s.config) || s.config.Consume.NoRequeueOnNack {
-		s.logger.Error("Cannot read message; rejecting it for the dead-letter exchange", err, fields)
+		s.logger.Error("Cannot decode message; rejecting it, so RabbitMQ will dead-letter it "+
+			"(or delete it if the queue has no dead-letter exchange)", err, fields)
 		pending.consumer.reject(pending.delivery)
 		return
 	}
 
 	// Rejecting the message could delete it, so keep retrying outside of its key's queue.
-	s.logger.Error("Cannot read message, and later ones overtake it; give the queue an x-dead-letter-exchange",
+	s.logger.Error("Cannot decode message, so later messages will overtake it; "+
+		"set x-dead-letter-exchange on the queue to have such messages dead-lettered",
 		err, fields)
 	s.decodeRetries.Go(func() { s.retryDecodingIndefinitely(ctx, pending) })
 }

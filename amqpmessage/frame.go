@@ -52,7 +52,8 @@ func fitInFrame(publishing *amqp091.Publishing, frameMax int) error {
 	// Other metadata can't be cut, so it only has to leave the smaller reserve.
 	if metadataSize(publishing)+frameReserve > frameMax {
 		name, size := longestHeader(publishing.Headers)
-		return fmt.Errorf("amqpmessage: metadata is too large for RabbitMQ: %q has %d bytes; move it to the payload",
+		return fmt.Errorf("amqpmessage: the message's metadata is too large for RabbitMQ; "+
+			"move the largest entry, %q (%d bytes), to the payload",
 			name, size)
 	}
 	return nil

@@ -30,7 +30,7 @@ const (
 
 // errNoDelivery is returned for the zero Delivery, which watermill-amqp unmarshals when its channel
 // closes. The error makes it reconnect instead of passing an empty message to the handler.
-var errNoDelivery = errors.New("amqpmessage: no delivery; the channel has closed")
+var errNoDelivery = errors.New("amqpmessage: received an empty delivery because the AMQP channel has closed")
 
 // Marshaler is a watermill-amqp marshaler that can read any message RabbitMQ delivers, including
 // messages from services that use DefaultMarshaler. It's safe for concurrent use.
@@ -150,7 +150,7 @@ func marshalHeaders(msg *message.Message) (amqp091.Table, error) {
 	headers := amqp091.Table{}
 	for name, value := range msg.Metadata {
 		if len(name) > maxShortString {
-			return nil, fmt.Errorf("amqpmessage: metadata name %.40q... has %d bytes; shorten it to %d",
+			return nil, fmt.Errorf("amqpmessage: metadata key %.40q... is %d bytes long, but AMQP allows at most %d",
 				name, len(name), maxShortString)
 		}
 		if !isBrokerHeader(name) {

@@ -168,7 +168,7 @@ func TestMarshalShortensErrorsOnly(t *testing.T) {
 
 	msg.Metadata["own"] = strings.Repeat("o", 200_000)
 	_, err = amqpmessage.Marshaler{}.Marshal(msg)
-	require.ErrorContains(t, err, `"own" has 200000`)
+	require.ErrorContains(t, err, `"own" (200000 bytes)`)
 }
 
 func TestDefaultMarshalerOnTheOtherSide(t *testing.T) {

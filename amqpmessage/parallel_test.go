@@ -17,10 +17,10 @@ func TestParallelReportsMistakes(t *testing.T) {
 	t.Parallel()
 
 	_, err := amqpmessage.Parallel(nil, 1)
-	require.ErrorContains(t, err, "subscriber is nil")
+	require.ErrorContains(t, err, "subscriber must not be nil")
 
 	_, err = amqpmessage.Parallel(&subscriptions{}, 0)
-	require.ErrorContains(t, err, "use 1 or more")
+	require.ErrorContains(t, err, "concurrency must be at least 1")
 }
 
 func TestParallelMergesSubscriptions(t *testing.T) {

@@ -70,7 +70,7 @@ func (c *consumer) startWithoutCrashProtection(inspectErr error) error {
 	}
 
 	c.sub.logger.Error("Cannot inspect the queue, so a crash loop could push every prefetched message to the "+
-		"delivery limit; check the user's permissions and the connection's channel limit",
+		"delivery limit; check the RabbitMQ user's permissions and the connection's channel limit",
 		inspectErr, c.sub.logFields)
 	return nil
 }
@@ -97,10 +97,11 @@ func (c *consumer) fullPrefetch() int {
 func (c *consumer) raisePrefetchIfSafeLocked(delivery amqp091.Delivery) {
 	if c.isNearDeliveryLimit(delivery) {
 		c.logNearLimitOnce.Do(func() {
-			err := fmt.Errorf("a message had %d failed deliveries; find out why the service stops",
+			err := fmt.Errorf("a message has already had %d failed deliveries; "+
+				"find out why the service keeps crashing or disconnecting",
 				failedDeliveries(delivery))
-			c.sub.logger.Error("Fetching one message at a time, so that the others do not reach the delivery limit; "+
-				"another crash changes their order", err, c.sub.logFields)
+			c.sub.logger.Error("Fetching one message at a time to keep other messages from reaching the delivery limit; "+
+				"another crash may reorder messages", err, c.sub.logFields)
 		})
 		return
 	}

@@ -13,21 +13,21 @@ import (
 // logIgnoredSubscriberSettings logs each setting in config that [ParallelByKey] doesn't honor.
 func logIgnoredSubscriberSettings(config amqp.Config, logger watermill.LoggerAdapter) {
 	logIgnored := func(setting, instead string) {
-		logger.Info("ParallelByKey ignores "+setting+"; "+instead, nil)
+		logger.Info("ParallelByKey ignores "+setting+" and "+instead, nil)
 	}
 
 	if hasCustomQos(config) {
-		instead := fmt.Sprintf("it fetches %d times as many messages as it handles at once", prefetchPerSlot)
+		instead := fmt.Sprintf("prefetches %d times as many messages as it handles at once", prefetchPerSlot)
 		logIgnored("Consume.Qos", instead)
 	}
 	if config.Consume.NoWait {
-		logIgnored("Consume.NoWait", "it waits for RabbitMQ's answer")
+		logIgnored("Consume.NoWait", "always waits for RabbitMQ's response")
 	}
 	if config.Connection.Reconnect != nil {
-		logIgnored("Connection.Reconnect", "it tries to connect each second")
+		logIgnored("Connection.Reconnect", "tries to reconnect once a second")
 	}
 	if hasRecovery(config) {
-		logIgnored("Connection.AmqpConfig.Recovery", "it tries to connect each second")
+		logIgnored("Connection.AmqpConfig.Recovery", "tries to reconnect once a second")
 	}
 }
 
@@ -35,20 +35,20 @@ func logIgnoredSubscriberSettings(config amqp.Config, logger watermill.LoggerAda
 func logIgnoredPublisherSettings(config amqp.Config, logger watermill.LoggerAdapter) {
 	logIgnored := func(setting, instead string) {
 		fields := watermill.LogFields{"setting": setting, "instead": instead}
-		logger.Info("amqpmessage: NewPublisher ignores a setting", fields)
+		logger.Info("amqpmessage: NewPublisher is ignoring an unsupported setting", fields)
 	}
 
 	if config.Publish.Transactional {
-		logIgnored("Publish.Transactional", "RabbitMQ confirms each message on its own")
+		logIgnored("Publish.Transactional", "RabbitMQ confirms each message separately, without a transaction")
 	}
 	if config.Publish.Immediate {
-		logIgnored("Publish.Immediate", "messages wait in their queues")
+		logIgnored("Publish.Immediate", "messages wait in their queues until a consumer is ready")
 	}
 	if config.Connection.Reconnect != nil {
-		logIgnored("Connection.Reconnect", "each Publish connects if necessary")
+		logIgnored("Connection.Reconnect", "Publish reconnects whenever it needs to")
 	}
 	if hasRecovery(config) {
-		logIgnored("Connection.AmqpConfig.Recovery", "each Publish connects if necessary")
+		logIgnored("Connection.AmqpConfig.Recovery", "Publish reconnects whenever it needs to")
 	}
 }
 
@@ -56,21 +56,23 @@ func logIgnoredPublisherSettings(config amqp.Config, logger watermill.LoggerAdap
 // processed.
 func logSettingsThatLoseMessages(config amqp.Config, logger watermill.LoggerAdapter) {
 	if config.Consume.NoRequeueOnNack && !hasDeadLetterExchange(config) {
-		err := errors.New("the queue has no x-dead-letter-exchange; add one or turn the setting off")
-		logger.Error("Consume.NoRequeueOnNack deletes failed messages, "+
+		err := errors.New("the queue has no x-dead-letter-exchange argument; " +
+			"add one, or replace NoRequeueOnNack with parking or a PoisonQueue " +
+			"(see docs/guides/rabbitmq.md#replace-norequeueonnack)")
+		logger.Error("Consume.NoRequeueOnNack is set, so RabbitMQ will delete failed messages "+
 			"unless a policy gives the queue a dead-letter exchange", err, nil)
 	}
 
 	if hasRelativeStreamOffset(config) {
-		err := errors.New("RabbitMQ keeps no position for its reader; " +
-			`set x-stream-offset in Consume.Arguments to "first"`)
-		logger.Error("The stream skips events after each restart or lost connection", err, nil)
+		err := errors.New("RabbitMQ doesn't remember a stream consumer's position; " +
+			`set x-stream-offset to "first" in Consume.Arguments`)
+		logger.Error("The subscriber will miss events in this stream after every restart or lost connection", err, nil)
 	}
 
 	// These aren't logged as errors, because some queues are meant to be temporary.
 	for _, setting := range slices.Concat(temporaryQueueSettings(config), limitsThatDropMessages(config)) {
 		fields := watermill.LogFields{"setting": setting}
-		logger.Info("RabbitMQ can delete messages of this queue before they are processed", fields)
+		logger.Info("A queue setting allows RabbitMQ to delete messages before they are processed", fields)
 	}
 }
 

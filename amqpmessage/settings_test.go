@@ -133,7 +133,7 @@ func TestAnIncompleteTopologyIsAnError(t *testing.T) {
 
 		_, err = subscriber.Subscribe(t.Context(), q.name)
 
-		require.ErrorContains(t, err, "check TopologyBuilder and QueueBind.GenerateRoutingKey")
+		require.ErrorContains(t, err, "sets TopologyBuilder and QueueBind.GenerateRoutingKey")
 		require.NoError(t, subscriber.Close())
 	}
 }

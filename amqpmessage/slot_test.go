@@ -41,7 +41,7 @@ func TestSingleActiveConsumerKeepsItsWindow(t *testing.T) {
 
 	needSlot(s.next(), false)
 
-	s.awaitLog("A few ordering keys stop the whole queue")
+	s.awaitLog("A few ordering keys are blocking the whole queue")
 	q.awaitReady(6)
 }
 
@@ -53,6 +53,6 @@ func TestSlowBatchKeepsTheWindow(t *testing.T) {
 
 	s.next().Context().Value(struct{ IdempotencyBatchSlot bool }{}).(func(bool))(false)
 
-	s.awaitLog("A few ordering keys stop the whole queue")
+	s.awaitLog("A few ordering keys are blocking the whole queue")
 	q.awaitReady(12)
 }

@@ -55,9 +55,10 @@ func (s *subscription) logIfStalled(c *consumer, shardWaiters int) {
 	hasIdleSlots := s.delivering.activeKeys()-shardWaiters < s.concurrency
 	if hasIdleSlots && time.Since(c.stallLoggedAt) > stallLogInterval {
 		c.stallLoggedAt = time.Now()
-		err := fmt.Errorf("their messages fill the prefetch limit of %d; find the message that hangs or fails",
+		err := fmt.Errorf("messages with these keys have used up the prefetch limit of %d; "+
+			"look for a message that hangs or keeps failing",
 			c.fullPrefetch())
-		s.logger.Error("A few ordering keys stop the whole queue", err, s.logFields)
+		s.logger.Error("A few ordering keys are blocking the whole queue", err, s.logFields)
 	}
 }
 

@@ -41,9 +41,10 @@ func (c *consumer) interruptionCause() error {
 		return err
 	}
 
-	return errors.New("RabbitMQ has cancelled the consumer; " +
-		"see whether the queue was deleted or its consumer timeout has passed; " +
-		"a timeout lets a standby change the order, so raise x-consumer-timeout in Consume.Arguments")
+	return errors.New("RabbitMQ canceled the consumer; " +
+		"check whether the queue was deleted or the consumer timeout expired; " +
+		"if it was a timeout, raise x-consumer-timeout in Consume.Arguments, " +
+		"since timeouts can let a standby consumer process messages out of order")
 }
 
 // shouldRequeueByNack reports whether nacking the messages is better than just closing the channel.

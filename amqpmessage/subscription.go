@@ -154,7 +154,7 @@ func (s *subscription) resubscribe(ctx context.Context, cause error) *consumer {
 	var throttle logThrottle
 	for {
 		if throttle.allow(cause) {
-			s.logger.Error("Subscription interrupted; subscribing again", cause, logFields())
+			s.logger.Error("Subscription interrupted; resubscribing", cause, logFields())
 		}
 		if !sleep(ctx, reconnectInterval) {
 			return nil

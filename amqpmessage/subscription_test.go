@@ -109,7 +109,7 @@ func TestNoRequeueOnNackKeepsHealthyMessages(t *testing.T) {
 	require.Equal(t, "0", again.UUID)
 	again.Nack()
 	require.Equal(t, "1", s.next().UUID)
-	require.Contains(t, s.log.String(), "NoRequeueOnNack deletes")
+	require.Contains(t, s.log.String(), "NoRequeueOnNack is set, so RabbitMQ will delete")
 }
 
 // instance is a subscription whose handler is the test.

@@ -36,7 +36,8 @@ func isSuspect(delivery amqp091.Delivery) bool {
 func (s *subscription) awaitSuspectTurn(ctx context.Context, c *consumer, entry *queueEntry) (endTurn func()) {
 	c.logSuspectsOnce.Do(func() {
 		s.logger.Info("Messages with several failed deliveries run one at a time, "+
-			"because one may have crashed the service; the usual speed returns after them", s.logFields)
+			"because one of them may have crashed the service; "+
+			"normal concurrency will resume once they're done", s.logFields)
 	})
 
 	entry.awaitEarlier()

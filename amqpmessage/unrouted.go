@@ -57,7 +57,7 @@ func newUnroutedError(exchange, routingKey string) error {
 	}
 
 	return unroutedError(fmt.Sprintf("no queue is bound to exchange %q with routing key %q; "+
-		"bind one, or drop such messages with AllowUnrouted", exchange, routingKey))
+		"bind a queue, or wrap the publisher in AllowUnrouted to drop such messages", exchange, routingKey))
 }
 
 // Error implements error.

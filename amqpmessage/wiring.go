@@ -38,7 +38,8 @@ func (s *subscription) checkBinding(ctx context.Context) {
 	key := s.config.QueueBind.GenerateRoutingKey(s.queue)
 	if key == s.queue && key != s.topic {
 		reportMistake(ctx, wrongBindingLabel)
-		err := fmt.Errorf("it is bound with its own name %q; use package amqpv3 for settings of watermill-amqp 3", key)
+		err := fmt.Errorf("the queue's binding uses the queue name %q as its routing key instead of the topic; "+
+			"if your config was written for watermill-amqp v3, use package amqpv3", key)
 		s.logger.Error("The queue may get no messages of its topic", err, s.logFields)
 	}
 }
@@ -60,8 +61,8 @@ func (s *subscription) registerQueue(ctx context.Context) (unregister func()) {
 
 		loggedByMiddleware := ctx.Value(competesKey{}) != nil
 		if !loggedByMiddleware {
-			err := errors.New("the queue is subscribed twice; " +
-				"give each handler its own queue, as with amqp.NewDurablePubSubConfig")
+			err := errors.New("this process is already subscribed to the queue; " +
+				"give each handler its own queue, for example with amqp.NewDurablePubSubConfig")
 			s.logger.Error("Two handlers read one queue, so each gets only a part of its messages", err, s.logFields)
 		}
 	}

@@ -158,7 +158,7 @@ func (a *assignment) incomingRecords() <-chan *sarama.ConsumerMessage {
 func (a *assignment) checkClosedPartition() error {
 	isSessionActive := a.session.Context().Err() == nil
 	if isSessionActive {
-		return fmt.Errorf("cannot read on after offset %d; joining again", a.scheduler.lastOffset)
+		return fmt.Errorf("can't read the partition past offset %d; rejoining the consumer group", a.scheduler.lastOffset)
 	}
 	return nil
 }
@@ -195,9 +195,10 @@ func (a *assignment) enqueueKeyless(record *sarama.ConsumerMessage) {
 
 	if len(decoded.key) == 0 {
 		a.sub.warnKeyless.Do(func() {
-			a.logger.Info("kafkamessage: events without an ordering key are processed one by one, "+
-				"except by AddOrderedBatchHandler; "+
-				"for other handlers, set record keys in the producer with kafka.NewWithPartitioningMarshaler", nil)
+			a.logger.Info("kafkamessage: received a record without a key; "+
+				"such records are processed one at a time per partition, except by AddOrderedBatchHandler; "+
+				"to process them concurrently, "+
+				"set record keys in the producer with kafka.NewWithPartitioningMarshaler", nil)
 		})
 	}
 
@@ -235,9 +236,10 @@ func (a *assignment) maintain() {
 }
 
 const (
-	keyBlockedLog       = "kafkamessage: an event still fails or runs; events with other ordering keys go on"
-	partitionBlockedLog = "kafkamessage: the partition stands still behind an event that fails or runs; " +
-		"let a PoisonQueue take events that fail"
+	keyBlockedLog = "kafkamessage: an event keeps failing or is still running; " +
+		"events with other ordering keys are still being processed"
+	partitionBlockedLog = "kafkamessage: the partition is blocked by an event that keeps failing or is still running; " +
+		"use parking or a PoisonQueue to move failed events out of the way"
 )
 
 // logDelay logs the oldest unfinished event if it has been holding back the committed offset for a

@@ -310,7 +310,7 @@ func TestNothingIsMarkedAfterThePartitionIsLost(t *testing.T) {
 		msg.Ack()
 		synctest.Wait()
 
-		require.ErrorContains(t, err, "cannot read on after offset 0")
+		require.ErrorContains(t, err, "can't read the partition past offset 0")
 		require.Zero(t, f.marked)
 	})
 }

@@ -38,7 +38,8 @@ func withDefaults(config kafka.SubscriberConfig, logger watermill.LoggerAdapter)
 	saramaConfig := *config.OverwriteSaramaConfig
 	changes := overrideSettings(&saramaConfig)
 	if len(changes) > 0 {
-		logger.Info("kafkamessage: some settings of Sarama differ from those that kafka.NewSubscriber would use",
+		logger.Info("kafkamessage: overriding some Sarama settings, "+
+			"so they differ from what kafka.NewSubscriber would use",
 			changes)
 	}
 	config.OverwriteSaramaConfig = &saramaConfig
@@ -73,25 +74,25 @@ func overrideSettings(config *sarama.Config) watermill.LogFields {
 	}
 	if !config.Consumer.Offsets.AutoCommit.Enable {
 		config.Consumer.Offsets.AutoCommit.Enable = true
-		changes["Consumer.Offsets.AutoCommit.Enable"] = "true, to commit finished events at intervals"
+		changes["Consumer.Offsets.AutoCommit.Enable"] = "true, to commit the offsets of finished events periodically"
 	}
 	if !config.Consumer.Return.Errors {
 		config.Consumer.Return.Errors = true
-		changes["Consumer.Return.Errors"] = "true, to log them"
+		changes["Consumer.Return.Errors"] = "true, so that Sarama's errors can be logged"
 	}
 	if config.Consumer.Fetch.Max > 0 {
 		config.Consumer.Fetch.Max = 0
-		changes["Consumer.Fetch.Max"] = "0, because Sarama skips events that do not fit"
+		changes["Consumer.Fetch.Max"] = "0 (no limit), because Sarama skips events that exceed the limit"
 	}
 	if config.MetricRegistry == nil {
 		config.MetricRegistry = defaults.MetricRegistry
-		changes["MetricRegistry"] = "a new one, because Sarama panics without it"
+		changes["MetricRegistry"] = "a new registry, because Sarama panics if it is nil"
 	}
 
 	// These two settings are only changed if the user has left them at their defaults.
 	if config.Metadata.RefreshFrequency == defaults.Metadata.RefreshFrequency {
 		config.Metadata.RefreshFrequency = refreshFrequency
-		changes["Metadata.RefreshFrequency"] = fmt.Sprint(refreshFrequency, ", to find new partitions")
+		changes["Metadata.RefreshFrequency"] = fmt.Sprint(refreshFrequency, ", to discover new partitions sooner")
 	}
 	if config.ChannelBufferSize == defaults.ChannelBufferSize {
 		config.ChannelBufferSize = channelBufferSize
@@ -100,7 +101,8 @@ func overrideSettings(config *sarama.Config) watermill.LogFields {
 
 	// Each subscription makes this change for itself when it connects.
 	if config.Consumer.Group.InstanceId != "" {
-		changes["Consumer.Group.InstanceId"] = "with the topic appended, because each topic has its own member"
+		changes["Consumer.Group.InstanceId"] = "the topic and a number are appended, " +
+			"because each subscription is a separate group member"
 	}
 
 	maps.Copy(changes, overrideStrategies(config))
@@ -111,20 +113,21 @@ func overrideSettings(config *sarama.Config) watermill.LogFields {
 func validate(config kafka.SubscriberConfig, concurrency int) error {
 	var errs []error
 	if concurrency < 1 {
-		errs = append(errs, fmt.Errorf("%d events at once; use 1 or more", concurrency))
+		errs = append(errs, fmt.Errorf("concurrency must be at least 1, got %d", concurrency))
 	}
 	if config.ConsumerGroup == "" {
-		errs = append(errs, errors.New("no ConsumerGroup; set the name of the service"))
+		errs = append(errs, errors.New("ConsumerGroup must be set, for example to your service's name"))
 	}
 
 	saramaConfig := config.OverwriteSaramaConfig
 	if saramaConfig.Consumer.Offsets.Initial != sarama.OffsetOldest {
 		errs = append(errs, errors.New("OffsetNewest can lose events; "+
 			"set Consumer.Offsets.Initial to sarama.OffsetOldest, "+
-			"and to skip old events, first run kafka-consumer-groups.sh --reset-offsets --to-current"))
+			"but commit the group's offsets first if you don't want to process old events "+
+			"(see docs/guides/kafka.md#commit-the-offsets-first)"))
 	}
 	if proxy := saramaConfig.Net.Proxy; proxy.Enable && proxy.Dialer == nil {
-		errs = append(errs, errors.New("the proxy has no dialer; set Net.Proxy.Dialer"))
+		errs = append(errs, errors.New("Net.Proxy.Dialer must be set when Net.Proxy.Enable is true"))
 	}
 	if err := saramaConfig.Validate(); err != nil {
 		errs = append(errs, err)

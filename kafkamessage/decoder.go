@@ -75,7 +75,7 @@ func (d *decoder) decodeWithRetries(
 	if d.isMalformed(record, err) {
 		return giveUpDecoding(record, err, logger)
 	}
-	logger.Error("kafkamessage: cannot read an event; trying again", err, watermill.LogFields{"offset": record.Offset})
+	logger.Error("kafkamessage: can't decode an event; retrying", err, watermill.LogFields{"offset": record.Offset})
 
 	for sleep(ctx, decodeRetryInterval) {
 		// Decide this before the attempt. If an outage ended between a failed attempt and the
@@ -163,7 +163,7 @@ func (d *decoder) hasOnlyFailed() bool {
 }
 
 func giveUpDecoding(record *sarama.ConsumerMessage, err error, logger watermill.LoggerAdapter) *decodedRecord {
-	logger.Error("kafkamessage: an event stays unreadable; a dead-letter queue should take it",
+	logger.Error("kafkamessage: giving up on decoding an event; passing it on to be parked or dead-lettered",
 		err, watermill.LogFields{"offset": record.Offset})
 	return &decodedRecord{msg: newUnreadableMessage(record, err), key: record.Key}
 }

@@ -169,7 +169,7 @@ func (a *assignment) awaitLateAck(msg *message.Message, cancel context.CancelCau
 type revokedError struct{}
 
 func (revokedError) Error() string {
-	return "kafkamessage: a rebalance has redelivered the event"
+	return "kafkamessage: the partition was revoked in a rebalance, so the event will be redelivered"
 }
 
 // Revoked implements [revocation].

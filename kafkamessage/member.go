@@ -110,11 +110,12 @@ func (*member) Cleanup(sarama.ConsumerGroupSession) error {
 
 // handleClientError handles an error that Sarama reports in the background.
 func (m *member) handleClientError(err error) {
-	text := "kafkamessage: the Kafka client reports an error"
+	text := "kafkamessage: the Kafka client reported an error"
 	if errors.Is(err, sarama.ErrOffsetMetadataTooLarge) {
 		m.sub.metadataRefused.Store(true)
-		text = "kafkamessage: committing offsets without metadata, so dead letters may be redelivered; " +
-			"set offset.metadata.max.bytes to 4096"
+		text = "kafkamessage: Kafka rejected the offset metadata as too large; " +
+			"offsets will be committed without it, so dead-lettered events may be redelivered; " +
+			"set the broker's offset.metadata.max.bytes to at least 4096"
 	}
 
 	if m.sub.clientLogThrottle.allow(err) {
@@ -132,7 +133,8 @@ func (m *member) leaveGroup() {
 	}
 
 	if m.sub.leaveLogThrottle.allow(err) {
-		m.sub.logger.Info("kafkamessage: cannot leave the group; Kafka expels the consumer later",
+		m.sub.logger.Info("kafkamessage: can't leave the consumer group; "+
+			"Kafka will remove this consumer when its session times out",
 			watermill.LogFields{"err": err.Error()})
 	}
 }
@@ -142,8 +144,8 @@ func (m *member) leaveGroup() {
 func (m *member) checkAssignedTopics(session sarama.ConsumerGroupSession) error {
 	for topic, partitions := range session.Claims() {
 		if topic != m.sub.topic && len(partitions) > 0 {
-			return fmt.Errorf("the group assigned partitions of topic %q; "+
-				"check its strategy and give each instance its own InstanceId", topic)
+			return fmt.Errorf("the consumer group assigned this subscription partitions from another topic, %q; "+
+				"check the group's rebalance strategy, and make sure each instance has its own InstanceId", topic)
 		}
 	}
 	return nil
@@ -160,8 +162,8 @@ func (m *member) watchForExpulsion(session sarama.ConsumerGroupSession) chan str
 		}
 
 		if m.isExpelled(session) {
-			m.sub.logger.Error("kafkamessage: Kafka expelled this consumer, which sent no heartbeat for too long; "+
-				"its handlers are cancelled", nil, nil)
+			m.sub.logger.Error("kafkamessage: Kafka removed this consumer from its group after missed heartbeats; "+
+				"canceling its running handlers", nil, nil)
 			close(expelled)
 		}
 	})

@@ -73,7 +73,7 @@ func TestALongerRecreatedTopicIsReadFromItsBeginning(t *testing.T) {
 	require.Equal(t, series(60, "b"), take(t, 60, messages))
 	running.Ack()
 	require.NoError(t, subscriber.Close())
-	require.Len(t, topic.logged("created again"), 1)
+	require.Len(t, topic.logged("deleted and recreated"), 1)
 }
 
 func TestTheTopicIsWatchedAfterAFailedLookup(t *testing.T) {
@@ -84,7 +84,7 @@ func TestTheTopicIsWatchedAfterAFailedLookup(t *testing.T) {
 	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, network
 	messages := topic.subscribe(topic.subscriber(1, func(c *kafka.SubscriberConfig) { c.OverwriteSaramaConfig = &config }))
 	receive(t, messages) // keeps Sarama from fetching
-	require.Contains(t, fmt.Sprint(topic.logger.Captured()), "cannot read the topic's ID")
+	require.Contains(t, fmt.Sprint(topic.logger.Captured()), "can't read the topic's ID")
 
 	require.NoError(t, topic.admin.DeleteTopic(topic.name))
 	topic.create(1)

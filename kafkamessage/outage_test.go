@@ -44,7 +44,7 @@ func TestAnOutageLogsAFewLines(t *testing.T) {
 	require.Less(t, len(topic.logged("")), 20)
 	require.NotEmpty(t, topic.logged("no route"))
 	require.NotEmpty(t, topic.logged("bad certificate"))
-	require.Contains(t, fmt.Sprint(topic.logger.Captured()[watermill.InfoLogLevel]), "consuming again")
+	require.Contains(t, fmt.Sprint(topic.logger.Captured()[watermill.InfoLogLevel]), "resumed consuming")
 }
 
 // network fails all dials and writes while it has an error.

@@ -92,7 +92,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	defer s.lifecycleMu.Unlock()
 
 	if s.closing.Err() != nil {
-		return nil, errors.New("kafkamessage: the subscriber is closed; make a new one")
+		return nil, errors.New("kafkamessage: the subscriber is closed; create a new one with Parallel")
 	}
 	s.announceCapacity(ctx)
 

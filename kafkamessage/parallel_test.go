@@ -19,7 +19,7 @@ func TestParallelReportsAllMistakes(t *testing.T) {
 
 	_, err := kafkamessage.Parallel(config, 0, nil)
 
-	for _, mistake := range []string{"use 1 or more", "no ConsumerGroup", "OffsetNewest can lose events", "--to-current", "missing brokers"} {
+	for _, mistake := range []string{"must be at least 1", "ConsumerGroup must be set", "OffsetNewest can lose events", "#commit-the-offsets-first", "missing brokers"} {
 		require.ErrorContains(t, err, mistake)
 	}
 }

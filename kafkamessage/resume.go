@@ -76,7 +76,8 @@ func (m *member) reconcileCheckpoint(
 		return &checkpoint{topic: currentTopic, offset: saved.offset}
 	}
 
-	m.sub.logger.Info("kafkamessage: the group's offset is of a deleted topic; reading the new one from its beginning",
+	m.sub.logger.Info("kafkamessage: the group's committed offset belongs to a deleted topic with the same name; "+
+		"reading the new topic from the beginning",
 		watermill.LogFields{"partition": partition})
 	rewound := &checkpoint{topic: currentTopic, offset: 0}
 	m.sub.markOffset(session, partition, rewound)
@@ -96,7 +97,7 @@ func (a *assignment) ensureValidOffset() error {
 	}
 
 	if initial != saved.offset {
-		return fmt.Errorf("another consumer has committed offset %d; joining again", saved.offset)
+		return fmt.Errorf("another consumer has committed offset %d; rejoining the consumer group", saved.offset)
 	}
 	return nil
 }
@@ -107,22 +108,24 @@ func (a *assignment) ensureValidOffset() error {
 func (a *assignment) resetToOldest(saved *checkpoint) error {
 	oldest, err := a.client.GetOffset(a.partition.Topic(), a.partition.Partition(), sarama.OffsetOldest)
 	if err != nil {
-		return fmt.Errorf("find the first event: %w", err)
+		return fmt.Errorf("look up the partition's oldest offset: %w", err)
 	}
 
 	fields := watermill.LogFields{"offset": oldest}
 	switch {
 	case saved.offset < 0:
-		a.logger.Info("kafkamessage: the group has no valid offset; beginning with the oldest event", fields)
+		a.logger.Info("kafkamessage: the consumer group has no valid committed offset; "+
+			"starting from the oldest event", fields)
 
 	case saved.offset < oldest:
 		fields["events"] = saved.unfinishedBefore(oldest)
 		a.logger.Error("kafkamessage: Kafka deleted events before they were processed; "+
-			"publish them again and raise the topic's retention", nil, fields)
+			"republish them and increase the topic's retention", nil, fields)
 
 	default:
 		fields["committed"] = saved.offset
-		a.logger.Error("kafkamessage: the partition ends before the group's offset; beginning with the oldest event",
+		a.logger.Error("kafkamessage: the group's committed offset is past the end of the partition; "+
+			"starting from the oldest event",
 			nil, fields)
 		*saved = checkpoint{topic: saved.topic} // start over, since advance can't move backward
 	}

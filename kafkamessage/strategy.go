@@ -38,7 +38,7 @@ func (s eagerStrategy) Plan(
 // overrideStrategies wraps the config's balance strategies where necessary, and returns the changes
 // to log.
 func overrideStrategies(config *sarama.Config) watermill.LogFields {
-	const reason = "not cooperative, so that partitions move while handlers are busy"
+	const reason = "eager instead of cooperative, so that partitions can move while handlers are busy"
 	rebalance := &config.Consumer.Group.Rebalance
 
 	changes := watermill.LogFields{}

@@ -121,14 +121,14 @@ func (s *subscription) logOutage(err error) {
 		s.outage = &outage{began: time.Now()}
 	}
 	if s.outage.throttle.allow(err) {
-		s.logger.Error("kafkamessage: cannot consume; connecting again", err, s.outage.logFields())
+		s.logger.Error("kafkamessage: cannot consume from Kafka; reconnecting", err, s.outage.logFields())
 	}
 }
 
 // endOutage ends the current outage, if there is one, and logs the recovery.
 func (s *subscription) endOutage() {
 	if s.outage != nil {
-		s.logger.Info("kafkamessage: consuming again", s.outage.logFields())
+		s.logger.Info("kafkamessage: resumed consuming", s.outage.logFields())
 		s.outage = nil
 	}
 }

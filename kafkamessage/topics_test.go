@@ -44,7 +44,7 @@ func TestAPartitionOfAnotherTopicIsNotDelivered(t *testing.T) {
 	require.Equal(t, []string{"order1"}, take(t, 1, orders.subscribe(subscriber)))
 
 	require.NoError(t, subscriber.Close())
-	require.Len(t, orders.logged("assigned partitions of topic"), 1)
+	require.Len(t, orders.logged("partitions from another topic"), 1)
 }
 
 // misassigning assigns the wrong topic once.

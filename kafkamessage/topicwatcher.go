@@ -44,7 +44,8 @@ func (m *member) watchTopic(ctx context.Context, address string) topicIdentity {
 	identity, err := w.lookUp()
 	if err != nil {
 		m.sub.warnNoTopicID.Do(func() {
-			m.sub.logger.Info("kafkamessage: cannot read the topic's ID; stop consumers before you recreate the topic",
+			m.sub.logger.Info("kafkamessage: can't read the topic's ID, so a recreated topic may go undetected; "+
+				"stop all consumers before you recreate the topic, or they may skip events",
 				watermill.LogFields{"err": err.Error()})
 		})
 		m.sub.goroutines.Go(func() { w.endSessionWhenKnown(ctx) })
@@ -83,8 +84,8 @@ func (w *topicWatcher) endSessionWhenChanged(ctx context.Context, initial topicI
 		}
 
 		if current != initial {
-			w.sub.logger.Error("kafkamessage: the topic was deleted and created again; "+
-				"publish its unprocessed events again", nil, nil)
+			w.sub.logger.Error("kafkamessage: the topic was deleted and recreated; "+
+				"republish any events from the old topic that weren't processed", nil, nil)
 			w.endSession()
 			return
 		}
@@ -123,7 +124,7 @@ func (w *topicWatcher) requestIdentity() (topicIdentity, error) {
 
 	hasTopicID := len(response.Topics) == 1 && response.Topics[0].Uuid != sarama.Uuid{}
 	if response.ClusterID == nil || !hasTopicID {
-		return topicIdentity{}, errors.New("the topic is missing, or Kafka is older than 2.8")
+		return topicIdentity{}, errors.New("the topic doesn't exist, or Kafka is older than 2.8")
 	}
 	return topicIdentity{clusterID: *response.ClusterID, topicID: response.Topics[0].Uuid.String()}, nil
 }

@@ -34,7 +34,7 @@ func (a *assignment) skipTransactionMarkers() {
 	if isIdle && current.offset < a.partition.HighWaterMarkOffset() {
 		block, err := a.fetchRawRecords(current.offset)
 		if err != nil {
-			a.logger.Debug("kafkamessage: cannot look for transaction markers; trying again",
+			a.logger.Debug("kafkamessage: can't check for transaction markers; will try again",
 				watermill.LogFields{"err": err.Error()})
 			return
 		}

@@ -93,8 +93,9 @@ func (c retryContext) Value(key any) any {
 	}
 
 	if isWatermillSQLKey(keyType) {
-		const line = "parking: a retry has no transaction of watermill-sql; " +
-			"use the store's DB() or idempotency.TxFromContext"
+		const line = "parking: a retry has no transaction of watermill-sql, " +
+			"because retries don't go through the watermill-sql subscriber; " +
+			"use store.DB() or idempotency.TxFromContext instead of watermill-sql's TxFromContext"
 		c.log.throttledError(logs.RecordMistake(logs.RetryWithoutTx, line), nil)
 	}
 

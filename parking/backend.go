@@ -83,8 +83,8 @@ func (b *backend) canPark() bool {
 func findTable(store any) (parked.Table, error) {
 	found, ok := stores.Find[parked.Store](store)
 	if !ok {
-		return nil, fmt.Errorf("%w: a %T cannot park events; "+
-			"use a store of postgres or sqlstore, or add the method Unwrap() idempotency.Store",
+		return nil, fmt.Errorf("%w: a store of type %T can't park events; use a store from package postgres or sqlstore, "+
+			"or if your store wraps one, give it an Unwrap() idempotency.Store method",
 			errors.ErrUnsupported, store)
 	}
 	return found.ParkingTable(), nil

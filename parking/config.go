@@ -56,7 +56,7 @@ func newConfig(defaultLogger watermill.LoggerAdapter, opts []Option) (config, er
 
 	for _, opt := range opts {
 		if opt == nil {
-			return config{}, errors.New("an option is nil")
+			return config{}, errors.New("options must not be nil")
 		}
 		opt(&cfg)
 	}
@@ -73,12 +73,12 @@ func (c *config) validate() error {
 		}
 	}
 
-	check(c.retries >= 0, "WithRetries: the number is negative; use 0 or more")
-	check(c.firstDelay >= time.Millisecond, "WithBackoff: first is too short; use a millisecond or more")
-	check(c.firstDelay <= c.longestDelay, "WithBackoff: first exceeds longest; swap them")
-	check(c.limits.Events > 0 && c.limits.Bytes > 0, "WithLimit: nothing fits; use positive numbers")
-	check(c.limits.KeyEvents > 0 && c.limits.KeyBytes > 0, "WithKeyLimit: nothing fits; use positive numbers")
-	check(c.logger != nil, "WithLogger: the logger is nil; use watermill.NopLogger{} for silence")
+	check(c.retries >= 0, "WithRetries: the number of retries must not be negative")
+	check(c.firstDelay >= time.Millisecond, "WithBackoff: the first delay must be at least 1ms")
+	check(c.firstDelay <= c.longestDelay, "WithBackoff: the first delay must not exceed the longest delay")
+	check(c.limits.Events > 0 && c.limits.Bytes > 0, "WithLimit: the event and byte limits must be positive")
+	check(c.limits.KeyEvents > 0 && c.limits.KeyBytes > 0, "WithKeyLimit: the event and byte limits must be positive")
+	check(c.logger != nil, "WithLogger: the logger must not be nil; pass watermill.NopLogger{} to turn off logging")
 
 	return errors.Join(errs...)
 }

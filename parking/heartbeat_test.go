@@ -72,9 +72,9 @@ func TestHandlerWaitsForItsLockedNameOnlyIfItsHeartbeatIsOverdue(t *testing.T) {
 
 		locks.failsNames.Store(true)
 		require.Equal(t, []bool{false}, whileLocked(1))
-		require.Empty(t, s.log.With("cannot use the table"), "one skipped heartbeat costs no query")
+		require.Empty(t, s.log.With("can't use the parking table"), "one skipped heartbeat costs no query")
 		require.Equal(t, []bool{false, false}, whileLocked(2), "an outage must not take a connection per handler")
-		require.NotEmpty(t, s.log.With("cannot use the table"))
+		require.NotEmpty(t, s.log.With("can't use the parking table"))
 		locks.failsNames.Store(false)
 
 		require.Equal(t, []bool{false, false, true, true}, whileLocked(4))

@@ -79,7 +79,7 @@ func TestMessageThatGetsItsIDLaterTakesEffectOnce(t *testing.T) {
 				giveID(s, e)
 				s.commitAndStop()
 
-				require.ErrorContains(t, s.correct(e, "id=B"), "was processed")
+				require.ErrorContains(t, s.correct(e, "id=B"), "has already been processed")
 
 				s.start(s.failing("", nil))
 				s.awaitParked()

@@ -61,6 +61,6 @@ func (l *throttledLogger) countOccurrence(line string, windowLength time.Duratio
 // by a shutdown. The error needs no other handling, because a later poll picks the work up again.
 func (l *throttledLogger) tableError(ctx context.Context, err error) {
 	if ctx.Err() == nil {
-		l.throttledError("parking: cannot use the table, so retries may be late; trying again", err)
+		l.throttledError("parking: can't use the parking table, so retries may be delayed; will try again", err)
 	}
 }

@@ -24,8 +24,8 @@ type passthrough struct {
 }
 
 func (p passthrough) subscribe(ctx context.Context, inner message.Subscriber) (<-chan *message.Message, error) {
-	const line = "parking: MemStore parks nothing, so events fail as they would without parking; " +
-		"test parking on a database"
+	const line = "parking: MemStore doesn't park events, so failures are handled as if parking were off; " +
+		"use a real database to test parking"
 	p.sub.log.Info(line, nil)
 
 	return pause.Subscribe(ctx, inner, p.sub.topic)

@@ -43,7 +43,7 @@ func TestMemStoreRunsEachKindOfHandlerUnderItsID(t *testing.T) {
 			require.NoError(t, broker.Publish("orders", message.NewMessage("1", nil), message.NewMessage("1", nil)))
 
 			require.ElementsMatch(t, []string{"single", "batch", "ordered", "default"}, store.Effects())
-			require.Len(t, s.log.With("INFO", "MemStore parks nothing"), 4)
+			require.Len(t, s.log.With("INFO", "MemStore doesn't park events"), 4)
 			require.Empty(t, s.log.With("ERROR", "parking:"))
 		})
 	}
@@ -69,7 +69,7 @@ func TestMemStoreNeitherLosesNorSpinsAFailedEvent(t *testing.T) {
 
 			require.Equal(t, []string{"label"}, store.Effects())
 			require.Less(t, attempts, 1000)
-			require.Len(t, s.log.With("INFO", "MemStore parks nothing", "subscriber=label"), 1)
+			require.Len(t, s.log.With("INFO", "MemStore doesn't park events", "subscriber=label"), 1)
 		})
 	}
 }
@@ -79,8 +79,8 @@ func TestMemStoreShowsMistakesInTheWiring(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &shop{T: t, claims: idempotencytest.NewMemStore()}
 		for text, sub := range map[string]message.Subscriber{
-			"WithRetries":   parking.Subscriber("label", newFeed(t), parking.WithRetries(-1)),
-			"wrapped twice": parking.Subscriber("label", parking.Subscriber("label", newFeed(t))),
+			"WithRetries":               parking.Subscriber("label", newFeed(t), parking.WithRetries(-1)),
+			"wrapped for parking twice": parking.Subscriber("label", parking.Subscriber("label", newFeed(t))),
 		} {
 			_, err := s.try(s.handler("create", sub, succeed))
 			require.ErrorIs(t, err, idempotency.ErrSetup)

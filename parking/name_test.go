@@ -120,12 +120,12 @@ func TestSubscriberNeedsInstallAndAStoreThatParks(t *testing.T) {
 			s.handler("mail", newFeed(t), succeed)(router)
 			idem.Install(router, "mail")
 		})
-		refuses("each other's events", func(router *message.Router) {
+		refuses("each other's parked events", func(router *message.Router) {
 			s.handler("again", s.subscriber("label", newFeed(t)), succeed)(router)
 			idem.Install(router, "create", "again")
 		})
 		s.claims = struct{ idempotency.Store }{idempotencytest.NewMemStore()}
-		refuses("cannot park events", func(*message.Router) {})
+		refuses("can't park events", func(*message.Router) {})
 		s.claims = s.store
 		s.exec("drop table %s.idempotency_parked")
 		refuses("create the store with Open", func(*message.Router) {})
@@ -205,7 +205,7 @@ func TestMoveToANewIDIsRefusedIfTheHandlerHasClaims(t *testing.T) {
 		_, err := s.try(s.handler("create", s.subscriber("shop.create", newFeed(t)), succeed))
 
 		require.ErrorIs(t, err, idempotency.ErrSetup)
-		require.ErrorContains(t, err, `claims have subscriber ID "create"`)
+		require.ErrorContains(t, err, `claims are stored under subscriber ID "create"`)
 
 		s.run(s.handler("create", s.subscriber("create", after), succeed))
 		after.send("a1", "a2")
@@ -254,7 +254,7 @@ func TestMoveIsRefusedWhileEventsAreParkedUnderAnotherName(t *testing.T) {
 		for _, id := range []string{"label", "shop.label"} {
 			_, err := s.try(s.handler("create", s.subscriber(id, newFeed(t)), succeed))
 
-			require.ErrorContains(t, err, `"shop.label" has parked events under the name "label"`)
+			require.ErrorContains(t, err, `"shop.label" still has events parked under the name "label"`)
 		}
 
 		stop := startLot(newFeed(t), succeed)

@@ -34,7 +34,7 @@ func (s *subscription) callKeyFunc(msg *message.Message) string {
 	defer func() {
 		if r := recover(); r != nil {
 			const line = "parking: the function of WithKey panicked, so the event has the empty ordering key; " +
-				"let it accept every message"
+				"fix your WithKey callback so that it returns a key for every message, even a malformed one"
 			s.log.throttledError(logs.RecordMistake(logs.ParkingKeyPanic, line), fmt.Errorf("%v", r))
 		}
 	}()

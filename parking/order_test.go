@@ -38,7 +38,7 @@ func TestOnlyTheKeyOfAFailedEventWaits(t *testing.T) {
 		s.awaitParked()
 		s.awaitEffects("ship", "a0 b1 b2 a1 a2 a3 a4")
 		s.awaitEffects("bill", "a2")
-		s.log.Await(t, "no event is parked any more", "name=ship")
+		s.log.Await(t, "no parked events left", "name=ship")
 		require.Len(t, s.log.With("level=ERROR"), 1, "only the first failure is an error")
 	})
 }
@@ -47,8 +47,8 @@ func TestEventsWithoutAKeyStayInOrder(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		for line, key := range map[string]func(*message.Message) string{
-			"ordering key is empty": nil,
-			"WithKey panicked":      func(msg *message.Message) string { return msg.UUID[:9] },
+			"have an empty ordering key": nil,
+			"WithKey panicked":           func(msg *message.Message) string { return msg.UUID[:9] },
 		} {
 			s := newShop(t, parking.WithKey(key))
 

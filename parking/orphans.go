@@ -40,9 +40,9 @@ func checkOrphanedEvents(ctx context.Context, table parked.Table, subscriberID s
 		takesOthersEvents := existing.Name == subscriberID
 		leavesOwnEvents := existing.SubscriberID == subscriberID && isFirstStart
 		if takesOthersEvents || leavesOwnEvents {
-			return fmt.Errorf("subscriber ID %q has parked events under the name %q; "+
-				"keep Lot.Subscriber until they are processed or discarded, "+
-				"and then use parking.Wrap with subscriber ID %[1]q", existing.SubscriberID, existing.Name)
+			return fmt.Errorf("subscriber ID %q still has events parked under the name %q; "+
+				"keep using Lot.Subscriber until those events are processed or discarded, "+
+				"then switch to parking.Wrap with subscriber ID %[1]q", existing.SubscriberID, existing.Name)
 		}
 	}
 
@@ -69,9 +69,9 @@ func checkOrphanedClaims(ctx context.Context, table parked.Table, subscriberID, 
 		return err
 	}
 	if hasOldClaims {
-		return fmt.Errorf("the handler's claims have subscriber ID %q, so their events would be processed again; "+
-			"use parking.Wrap, which keeps that ID, "+
-			"or rename the handler if the claims are another handler's", defaultID)
+		return fmt.Errorf("the handler's existing claims are stored under subscriber ID %q, "+
+			"so switching to a new ID would process those events again; use parking.Wrap, which keeps the old ID, "+
+			"or rename the handler if the claims belong to a different handler", defaultID)
 	}
 
 	return nil
@@ -95,13 +95,14 @@ func logOrphanedEvents(ctx context.Context, host *parked.Host) {
 	}
 	if err != nil {
 		// An unprotected handler doesn't need the table, so it starts anyway.
-		const line = "parking: cannot look for parked events of a handler that is left out"
+		const line = "parking: can't check whether an unprotected handler still has parked events"
 		host.Logger.Debug(line, fields.Add(watermill.LogFields{"err": err.Error()}))
 	}
 
 	if hasEvents {
 		const line = "parking: a handler that is left out has parked events, and later events overtake them; " +
-			"protect it again until they are processed, or discard them"
+			"parked events aren't retried without the idempotency middleware, " +
+			"so protect the handler again until they're processed, or discard them"
 		host.Logger.Error(logs.RecordMistake(logs.ParkedAndLeftOut, line), nil, fields)
 	}
 }

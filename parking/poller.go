@@ -186,7 +186,8 @@ func (p *poller) findOverdue(ctx context.Context, skipped []string) []string {
 // logUnservedEvents logs parked events that no instance is retrying. It runs with the heartbeats
 // rather than the polls, which gives all the service's handlers time to start first.
 func (p *poller) logUnservedEvents(backlogs []parked.Backlog, ownNames []string) {
-	const format = "parking: no subscriber serves %q; start the handler that parked its events, or discard them"
+	const format = "parking: no subscriber serves %q, so its parked events aren't being retried; " +
+		"start the handler that parked them, or discard them"
 
 	for _, backlog := range backlogs {
 		if backlog.Events == 0 || backlog.IsServed || slices.Contains(ownNames, backlog.Name) {

@@ -25,7 +25,7 @@ const (
 // parkedLines holds the log line for each state that a failed event can be parked in.
 var parkedLines = map[parked.State]string{
 	parked.Retrying:    "idempotency: event failed and is parked for a retry",
-	parked.Unavailable: "idempotency: event is parked until another service is back",
+	parked.Unavailable: "idempotency: event is parked until a service it depends on recovers",
 	parked.Stuck:       "idempotency: event failed and is parked until you retry or discard it",
 }
 
@@ -41,14 +41,15 @@ func (h *messageHooks) logParked(verdict parked.Verdict, failure parked.Failure)
 
 	logger := verdict.Logger
 	if h.sub.needsOrder && errors.Is(verdict.Err, fault.ErrUncertain) {
-		const hint = "later events with its ordering key wait behind it until you settle the call"
+		const hint = "later events with the same ordering key will wait behind this event until you settle the call"
 		logger = logger.With(watermill.LogFields{"hint": hint})
 	}
 
 	isFirst := h.isFirstFailure(failure.State)
 	if !isFirst && failure.State == parked.Unavailable {
 		// Probes keep failing throughout an outage, so they share one throttled line.
-		const line = "parking: events wait for an unavailable service; they go on when a probe succeeds"
+		const line = "parking: parked events are waiting for an unavailable service, " +
+			"and will resume once a periodic retry succeeds"
 		h.sub.log.throttledError(line, verdict.Err)
 		return
 	}
@@ -78,7 +79,7 @@ func (h *messageHooks) isFirstFailure(newState parked.State) bool {
 // unrelated event.
 func (h *messageHooks) logCoarseOrderingKey() {
 	const line = "parking: unrelated events may wait behind a failed one; " +
-		"give them ordering keys with parking.WithKey, or set parking.WithoutOrder"
+		"use parking.WithKey to give them separate ordering keys, or parking.WithoutOrder if order doesn't matter"
 
 	key := h.event.Key
 	record := h.notes.Kafka
@@ -86,11 +87,11 @@ func (h *messageHooks) logCoarseOrderingKey() {
 
 	switch {
 	case key == emptyKeyPlaceholder:
-		reason := errors.New("their ordering key is empty")
+		reason := errors.New("the events all have an empty ordering key")
 		h.sub.log.throttledError(logs.RecordMistake(logs.CoarseOrderingKey, line), reason)
 
 	case isOrderedByPartition:
-		reason := errors.New("their Kafka records have no ordering key, so all of " + key + " waits")
+		reason := errors.New("the Kafka records have no key, so all events without a key in " + key + " have to wait")
 		h.sub.log.throttledError(logs.RecordMistake(logs.CoarseOrderingKey, line), reason)
 
 	case h.keyStreak >= suspiciousKeyStreak:

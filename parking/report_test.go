@@ -24,9 +24,9 @@ import (
 func TestFirstFailuresAreErrorsWithABoundOnTheirRate(t *testing.T) {
 	t.Parallel()
 	for text, err := range map[string]error{
-		"parked for a retry":      errBroken,
-		"parked until you retry":  idempotency.Permanent(errBroken),
-		"another service is back": idempotency.Unavailable(errBroken),
+		"parked for a retry":                     errBroken,
+		"parked until you retry":                 idempotency.Permanent(errBroken),
+		"until a service it depends on recovers": idempotency.Unavailable(errBroken),
 	} {
 		t.Run(text, func(t *testing.T) {
 			t.Parallel()
@@ -90,8 +90,8 @@ func TestKeyThatHoldsUpUnrelatedEventsIsLogged(t *testing.T) {
 		events int
 		reason string
 	}{
-		"no key":       {nil, 3, "ordering key is empty"},
-		"an empty key": {func(*message.Message) string { return "" }, 3, "ordering key is empty"},
+		"no key":       {nil, 3, "have an empty ordering key"},
+		"an empty key": {func(*message.Message) string { return "" }, 3, "have an empty ordering key"},
 		"one key":      {func(*message.Message) string { return "tenant" }, 25, `last 20 messages all had the ordering key \"tenant\"`},
 		"a real key":   {func(msg *message.Message) string { return msg.UUID[len(msg.UUID)-2:] }, 50, ""},
 	} {

@@ -95,7 +95,8 @@ func (s *subscription) newRetryHooks(leased *parked.Leased, mode retryMode) *mes
 
 	if len(leased.Context) > 0 {
 		if err := json.Unmarshal(leased.Context, &hooks.notes); err != nil {
-			s.log.throttledError("parking: cannot read the stored context of an event; retrying without it", err)
+			s.log.throttledError("parking: can't decode a parked event's stored context; "+
+				"retrying the event without it", err)
 		}
 	}
 
@@ -150,7 +151,7 @@ func (s *subscription) renewLease(ctx context.Context, leased parked.Leased) {
 		// A failure is harmless because the claim still protects the event. It's also normal on
 		// SQLite, where the handler holds the only write lock.
 		if err := s.table.SetLease(ctx, leased, leaseDuration); err != nil {
-			s.log.Debug("parking: cannot renew a lease", watermill.LogFields{"err": err.Error()})
+			s.log.Debug("parking: can't renew the lease on a parked event", watermill.LogFields{"err": err.Error()})
 		}
 	}
 }

@@ -359,7 +359,7 @@ func TestMistakesInTheSetupAreRefused(t *testing.T) {
 
 		_, err := parking.New(t.Context(), nil,
 			parking.WithRetries(-1), parking.WithBackoff(0, -1), parking.WithLimit(0, 1), parking.WithKeyLimit(1, 0), parking.WithLogger(nil))
-		for _, text := range []string{"cannot park", "WithRetries", "too short", "exceeds", "WithLimit", "WithKeyLimit", "WithLogger"} {
+		for _, text := range []string{"can't park", "WithRetries", "at least 1ms", "must not exceed", "WithLimit", "WithKeyLimit", "WithLogger"} {
 			require.ErrorContains(t, err, text)
 		}
 

@@ -130,7 +130,7 @@ func (s *scheduler) waitForWork(ctx context.Context, rolloutEnded <-chan time.Ti
 // handleBacklog updates the scheduler with the result of a poll.
 func (s *scheduler) handleBacklog(backlog parked.Backlog) {
 	if s.hadEvents && backlog.Events == 0 {
-		s.sub.log.Info("parking: no event is parked any more", nil)
+		s.sub.log.Info("parking: the handler has no parked events left", nil)
 	}
 	s.hadEvents = backlog.Events > 0
 

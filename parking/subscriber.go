@@ -76,9 +76,9 @@ func (s *subscriber) String() string {
 func (s *subscriber) validate() error {
 	switch s.inner.(type) {
 	case nil:
-		return errors.New("it wraps nil; pass the broker's subscriber")
+		return errors.New("the subscriber to wrap must not be nil; pass the broker's subscriber")
 	case *subscriber, *wrapped:
-		return errors.New("it is wrapped twice; pass the broker's subscriber")
+		return errors.New("the subscriber is wrapped for parking twice; wrap the broker's subscriber only once")
 	}
 
 	if err := event.CheckID(s.name, idempotency.MaxSubscriberIDLength); err != nil {
@@ -100,10 +100,11 @@ func (s *subscriber) reserveName(b *backend) error {
 	}
 
 	if s.nameIsSubscriberID() {
-		return errors.New("two handlers would get each other's events; " +
-			"if they must share their subscriber ID, use a Lot, and give each its own name there")
+		return errors.New("two handlers have this subscriber ID, so they would get each other's parked events; " +
+			"if they must share the ID, use a parking.Lot and pass a different name to Lot.Subscriber for each handler")
 	}
-	return errors.New("two handlers would get each other's events; give each its own name in the Lot")
+	return errors.New("two handlers have this name, so they would get each other's parked events; " +
+		"pass a different name to Lot.Subscriber for each handler")
 }
 
 // messageSource feeds a handler. It's a [subscription], or a [passthrough] if the store can't park.
@@ -152,9 +153,9 @@ func (s *subscriber) nameIsSubscriberID() bool {
 	return s.tag != parked.Tag{}
 }
 
-var errNoHost = errors.New("the idempotency middleware does not protect its handler; " +
+var errNoHost = errors.New("this subscriber's handler isn't protected by the idempotency middleware; " +
 	"call Install on the router before Run, " +
-	"and if you wrap this subscriber, keep it in a field of type message.Subscriber")
+	"and if you wrap this subscriber in your own type, store it in a field of type message.Subscriber")
 
 // Subscriber enables parking for one handler, like [Wrap], and also sets that handler's subscriber
 // ID. The handler must be protected with Install.

@@ -82,7 +82,7 @@ func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) 
 	}
 	s.capacityShare = share
 
-	s.log.Debug("parking: subscribed; events stay in order only if all instances of the handler use parking", nil)
+	s.log.Debug("parking: subscribed; event order is guaranteed only if every instance of the handler uses parking", nil)
 	s.maintainAtStartup(ctx)
 	return received, nil
 }
@@ -167,7 +167,7 @@ func (s *subscription) maintainAtStartup(ctx context.Context) {
 	defer cancel()
 
 	if err := s.table.Maintain(ctx, s.name); err != nil {
-		const line = "parking: cannot note in the table that the subscriber is running"
+		const line = "parking: can't save the handler's first heartbeat in the parking table"
 		s.log.Debug(line, watermill.LogFields{"err": err.Error()})
 	}
 }

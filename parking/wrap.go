@@ -75,8 +75,8 @@ func requireHost(ctx context.Context, topic string) (*parked.Host, error) {
 		return nil, err
 	}
 	if host == nil {
-		return nil, fmt.Errorf("%w: the idempotency middleware does not protect a handler of topic %q; "+
-			"call Install on the router before Run, or give that handler the broker's subscriber",
+		return nil, fmt.Errorf("%w: a handler for topic %q isn't protected by the idempotency middleware; "+
+			"call Install on the router before Run, or give that handler the broker's subscriber without parking.Wrap",
 			idempotency.ErrSetup, topic)
 	}
 	return host, nil

@@ -59,10 +59,10 @@ func TestWrapRefusesMistakesAtTheStart(t *testing.T) {
 			require.ErrorContains(t, err, text)
 		}
 
-		refuses("wraps nil", s.handler("create", parking.Wrap(nil), succeed))
+		refuses("subscriber to wrap must not be nil", s.handler("create", parking.Wrap(nil), succeed))
 		refuses("WithRetries", s.handler("create", parking.Wrap(newFeed(t), parking.WithRetries(-1)), succeed))
-		refuses("wrapped twice", s.handler("create", parking.Wrap(s.subscriber("label", newFeed(t))), succeed))
-		refuses("wrapped twice", s.handler("create", s.subscriber("label", parking.Wrap(newFeed(t))), succeed))
+		refuses("wrapped for parking twice", s.handler("create", parking.Wrap(s.subscriber("label", newFeed(t))), succeed))
+		refuses("wrapped for parking twice", s.handler("create", s.subscriber("label", parking.Wrap(newFeed(t))), succeed))
 		s.claims = nil
 		refuses("call Install", s.handler("create", parking.Wrap(newFeed(t)), succeed))
 	})

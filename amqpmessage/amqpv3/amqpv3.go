@@ -133,7 +133,7 @@ func (t topologyBuilder) BuildTopic(
 // BuildTopology implements [amqp2.TopologyBuilder]. It always fails, because v3 needs the topic to
 // bind a queue. amqpmessage calls BuildTopic instead.
 func (topologyBuilder) BuildTopology(*amqp091.Channel, string, string, amqp2.Config, watermill.LoggerAdapter) error {
-	return errors.New("amqpv3: cannot bind a queue without its topic; call BuildTopic")
+	return errors.New("amqpv3: BuildTopology can't bind a queue without knowing its topic; call BuildTopic instead")
 }
 
 // ExchangeDeclare implements [amqp2.TopologyBuilder].

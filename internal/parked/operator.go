@@ -21,7 +21,7 @@ var (
 
 	// ErrChanged means that an action was refused because its target has changed since the operator
 	// saw it.
-	ErrChanged = fmt.Errorf("%w: it has changed since you looked; check it again", ErrDeclined)
+	ErrChanged = fmt.Errorf("%w: the data was updated after you last viewed it; review it and try again", ErrDeclined)
 )
 
 // Operator is the part of a [Table] that backs the web UI, the CLI and parking.Table. Methods

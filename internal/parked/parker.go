@@ -20,7 +20,7 @@ var (
 
 	// ErrAttemptAgain is returned by [Parker.Park] if the event wasn't parked and should get
 	// another attempt right away, for example because the events ahead of it may have finished.
-	ErrAttemptAgain = errors.New("the ordering key may have no parked events by now")
+	ErrAttemptAgain = errors.New("the events parked under this ordering key may have finished in the meantime")
 )
 
 // Parker is the middleware's side of parking for one delivery. It calls the message's [Hooks], and

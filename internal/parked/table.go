@@ -18,7 +18,7 @@ const (
 var (
 	ErrFull     = errors.New("parking is full")
 	ErrTooLarge = errors.New("the message is too large to be parked")
-	ErrClaimed  = errors.New("another delivery has processed the event")
+	ErrClaimed  = errors.New("the event was already processed by another delivery")
 )
 
 var (
@@ -29,8 +29,9 @@ var (
 
 	// ErrMissingOrNoAccess is MySQL's equivalent of ErrNoAccess. MySQL doesn't tell a user without
 	// access whether a table exists.
-	ErrMissingOrNoAccess = errors.New("the tables idempotency_parked and idempotency_parked_name are missing " +
-		"or closed to this user; run parking.Migrate or your migrations, or grant access")
+	ErrMissingOrNoAccess = errors.New("the tables idempotency_parked and idempotency_parked_name are missing, " +
+		"or this database user can't read them; " +
+		"run parking.Migrate or your own migrations, or grant the user access")
 )
 
 // IsFull reports whether an error from [Parker.Park] means that there's no room for the event.

@@ -101,7 +101,7 @@ func (t *Table) SetLease(ctx context.Context, e parked.Leased, remaining time.Du
 		}
 		return t.extendLease(ctx, conn, e.ID, remaining)
 	})
-	return tables.WrapError("change the lease of a parked event", err)
+	return tables.WrapError("update a parked event's lease", err)
 }
 
 // releaseLease ends a lease now, and resets the event's count of abandoned leases.

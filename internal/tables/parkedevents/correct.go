@@ -22,8 +22,8 @@ func (t *Table) Correct(ctx context.Context, c parked.Correction) error {
 		return result.corrected, err
 	})
 	if errors.Is(err, tables.ErrTooLong) {
-		return fmt.Errorf("%w: the payload does not fit into max_allowed_packet of the server; "+
-			"shorten it, or raise that", parked.ErrDeclined)
+		return fmt.Errorf("%w: the payload is too large for the MySQL server's max_allowed_packet; "+
+			"shorten the payload or raise that limit", parked.ErrDeclined)
 	}
 	if err != nil {
 		return tables.WrapError("correct a parked event", err)
@@ -216,18 +216,19 @@ func (m storedMessage) checkCorrectable(c parked.Correction) error {
 		return parked.ErrChanged
 
 	case m.isRunning:
-		return fmt.Errorf("%w: a retry of the event is running; try again when it has ended", parked.ErrDeclined)
+		return fmt.Errorf("%w: the event is being retried right now; "+
+			"try again once the retry has finished", parked.ErrDeclined)
 
 	case m.hasClaim:
-		return fmt.Errorf("%w: this event ID was processed, skipped or discarded before; "+
-			"look it up, and follow the advice there", parked.ErrDeclined)
+		return fmt.Errorf("%w: an event with this ID has already been processed, skipped or discarded; "+
+			"look up the event ID in the web UI or CLI to see what to do next", parked.ErrDeclined)
 
 	case m.isSetAsideWithID():
 		// Conflicts have a claim and were handled above, so we take the replay horizon to be the
 		// cause. A newer timestamp in the corrected payload could get an old event past the replay
 		// horizon.
-		return fmt.Errorf("%w: the replay horizon has refused the event, so it may have been processed; "+
-			"check its effects by hand", parked.ErrDeclined)
+		return fmt.Errorf("%w: the event was rejected as older than the replay horizon, "+
+			"so it may already have been processed; check your own data to see whether it was", parked.ErrDeclined)
 	}
 	return nil
 }

@@ -38,7 +38,7 @@ func (t *Table) Lease(ctx context.Context, name string, limit int, lease time.Du
 // findAndLease leases the events that the request's query finds. It first runs the query without
 // the name's lock, so that it writes nothing when there's nothing to lease.
 func (t *Table) findAndLease(ctx context.Context, req leaseRequest) ([]parked.Leased, error) {
-	const action = "take parked events"
+	const action = "lease parked events"
 
 	// An error doesn't matter once there are candidates, since the query runs again under the lock.
 	candidates, err := queryPool(ctx, t, scanCandidate, req.query, req.queryArgs()...)

@@ -13,7 +13,7 @@ import (
 // Maintain implements [parked.Table]. It records a heartbeat to show that an instance is retrying
 // the name's events, and repairs queues that are blocked for no reason.
 func (t *Table) Maintain(ctx context.Context, name string) error {
-	const action = "look after parked events"
+	const action = "maintain the parking tables"
 
 	err := t.withNameLock(ctx, name, func(tx nameTx) error {
 		return tx.exec(ctx, tx.noteServed, name)
@@ -43,7 +43,7 @@ func (t *Table) Heartbeat(ctx context.Context, names []string) (skipped []string
 		return t.saveHeartbeats(ctx, conn, locked)
 	})
 	if err != nil {
-		return nil, tables.WrapError("record that this instance retries parked events", err)
+		return nil, tables.WrapError("save this instance's parking heartbeat", err)
 	}
 
 	wasLocked := func(name string) bool { return slices.Contains(locked, name) }
@@ -92,8 +92,8 @@ func (t *Table) repairTotals(ctx context.Context, name string) error {
 	}
 
 	t.tables.Log(ctx).WarnContext(ctx,
-		"idempotency: parked events were deleted with SQL, so later events with their ordering keys no longer wait; "+
-			"prefer discard, which also skips redeliveries",
+		"idempotency: parked events were deleted with SQL, which unblocks later events with the same ordering keys; "+
+			"next time, discard the events instead, so that redeliveries are skipped too",
 		"name", name, "subscriber", name)
 
 	return t.withNameLock(ctx, name, func(tx nameTx) error {

@@ -17,7 +17,7 @@ func (t *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limi
 
 	maxBytes := min(cmp.Or(limits.Bytes, maxMessageBytes), maxMessageBytes)
 	if event.size.bytes > maxBytes {
-		reason := fmt.Sprintf("it has %d bytes, and the limit is %d", event.size.bytes, maxBytes)
+		reason := fmt.Sprintf("its size is %d bytes, but the limit is %d bytes", event.size.bytes, maxBytes)
 		return t.rejectTooLarge(ctx, event.Name, reason)
 	}
 
@@ -27,7 +27,8 @@ func (t *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limi
 		return err
 	})
 	if errors.Is(err, tables.ErrTooLong) {
-		reason := fmt.Sprintf("it has %d bytes, which may count twice; raise max_allowed_packet of the server",
+		reason := fmt.Sprintf("its size is %d bytes, which can double when it's sent to MySQL; "+
+			"raise the server's max_allowed_packet",
 			event.size.bytes)
 		return t.rejectTooLarge(ctx, event.Name, reason)
 	}

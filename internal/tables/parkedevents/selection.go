@@ -148,7 +148,7 @@ func parseGroupToken(text string) (groupToken, error) {
 	var token groupToken
 	_, err := fmt.Sscanf(text, groupTokenFormat, &token.name, &token.revision, &token.group)
 	if err != nil || len(token.group) != groupIDLength {
-		return groupToken{}, errors.New("this is not the token of a group; list the groups again")
+		return groupToken{}, errors.New("invalid group token; list the groups again to get a valid token")
 	}
 	return token, nil
 }

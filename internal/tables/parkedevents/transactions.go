@@ -25,7 +25,7 @@ const (
 
 // errRestartTx tells [Table.transact] to roll back and start over, because rows changed between
 // reading and locking them.
-var errRestartTx = errors.New("the events have changed meanwhile")
+var errRestartTx = errors.New("the parked events were modified concurrently")
 
 // transact runs do in a transaction, on a connection that counts against limit unless limit is nil.
 // It may call do several times. If it fails, the connection is discarded; see
