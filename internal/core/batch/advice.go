@@ -8,11 +8,12 @@ import (
 
 // These fixes complete the advisor's log lines.
 const (
-	fixOrderingKeys = "use AddOrderedBatchHandler, or give the events different ordering keys; " +
-		"see docs/guides/batches.md"
+	fixOrderingKeys = "use AddOrderedBatchHandler or spread the events over more ordering keys; " +
+		"see docs/guides/batches.md#batch-size-and-ordering"
 
-	fixOrderedHandler = "let the subscriber deliver many at once, filter events in the handler, " +
-		"and remove middleware or decorators that replace messages"
+	fixOrderedHandler = "configure the subscriber to deliver more messages at once, " +
+		"filter events in the handler rather than in middleware, " +
+		"and remove any middleware or decorators that replace messages"
 )
 
 // sizeAdvisor detects that a handler gains little from batching, and suggests a fix. It's guarded
@@ -49,20 +50,22 @@ func singleEventAdvice(m *Member) string {
 
 	switch {
 	case !hasParallelSubscriber:
-		return oneByOnePrefix +
-			"its subscriber delivers too few at once, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
+		return oneByOnePrefix + "the subscriber isn't delivering enough messages at once to form batches, " +
+			"so switch to kafkamessage.Parallel or amqpmessage.ParallelByKey"
 	case m.isOrdered():
 		return oneByOnePrefix + fixOrderedHandler
 	default:
-		return oneByOnePrefix + "let the subscriber deliver many at once, and " + fixOrderingKeys
+		return oneByOnePrefix + "configure the subscriber to deliver more messages at once, and either " +
+			fixOrderingKeys
 	}
 }
 
 func smallBatchAdvice(m *Member) string {
 	if m.isOrdered() {
-		return "idempotency: batches stay small, although many events wait; " + fixOrderedHandler
+		return "idempotency: batches stay small even though many events are waiting; " + fixOrderedHandler
 	}
-	return "idempotency: batches stay small, because events wait for others with their ordering key; " + fixOrderingKeys
+	return "idempotency: batches stay small because events are waiting for earlier ones with the same ordering key; " +
+		fixOrderingKeys
 }
 
 // singleEventStreak tracks consecutive batches that had only one event. Such batches are normal

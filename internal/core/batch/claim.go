@@ -128,7 +128,7 @@ func (r *Runner) recordDuplicates(members []*Member, duplicates []*event.Record,
 	}
 
 	if !hasNewDuplicate {
-		return errors.New("the store's ClaimBatch returned neither a transaction nor the record of a duplicate")
+		return errors.New("the store's ClaimBatch method returned neither a transaction nor any new duplicates")
 	}
 	return nil
 }

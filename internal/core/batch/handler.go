@@ -105,7 +105,7 @@ func (h *Handler) HandleAlone(msg *message.Message) error {
 // logSetupMistake explains why a message reached the handler without going through [Runner.Try].
 func (h *Handler) logSetupMistake(ctx context.Context) {
 	if handlerCtx := handlerctx.From(ctx); handlerCtx.IsRunning() {
-		line := logs.RecordMistake(logs.OneByOne, oneByOnePrefix+"use Install in place of Middleware")
+		line := logs.RecordMistake(logs.OneByOne, oneByOnePrefix+"to enable batching, use Install instead of Middleware")
 		handlerCtx.Logger.Error(line, nil, h.logFields(handlerCtx.Key.SubscriberID))
 		return
 	}
@@ -115,7 +115,8 @@ func (h *Handler) logSetupMistake(ctx context.Context) {
 		return
 	}
 
-	const line = "idempotency: the batch handler has no middleware, so it may process an event twice; call Install"
+	const line = "idempotency: the batch handler has no middleware, so it may process an event twice; " +
+		"call Install to protect the handler"
 	logs.To(h.routerLogger).ErrorContext(ctx, logs.RecordMistake(logs.BatchWithoutMiddleware, line), "handler", h.name)
 }
 

@@ -17,7 +17,7 @@ import (
 )
 
 // errOutOfOrder means that an event has to go back to the subscriber, through [WaitOrPostpone].
-var errOutOfOrder = errors.New("an earlier event with the same ordering key is not settled")
+var errOutOfOrder = errors.New("an earlier event with the same ordering key hasn't finished yet")
 
 // position is where an event stands among the events with its ordering key. It's what keeps the
 // order for AddOrderedBatchHandler.

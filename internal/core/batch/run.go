@@ -12,7 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
-var errGoexit = errors.New("the handler left by runtime.Goexit")
+var errGoexit = errors.New("the handler called runtime.Goexit instead of returning")
 
 // runBatch runs a batch until every member has a verdict. It first tries all the members together.
 // If that fails, it finds the bad event by binary search, and then tries the rest together again.
@@ -108,7 +108,7 @@ func (r *Runner) disableBatches(h *Handler, part []*Member, err error) {
 		return
 	}
 
-	line := logs.RecordMistake(logs.OneByOne, oneByOnePrefix+"the store cannot claim a batch")
+	line := logs.RecordMistake(logs.OneByOne, oneByOnePrefix+"the store doesn't support batches")
 	r.Logger.Error(line, err, h.logFields(part[0].Claim.SubscriberID))
 }
 
@@ -130,7 +130,7 @@ func (r *Runner) logFailure(h *Handler, b *batch, part []*Member, err error) {
 	fields := h.logFields(part[0].Claim.SubscriberID)
 	fields["events"] = len(part)
 	fields["err"] = err.Error()
-	r.Logger.Info("idempotency: batch failed; its events run again in smaller ones", fields)
+	r.Logger.Info("idempotency: batch failed; its events run again in smaller batches", fields)
 }
 
 // narrowSuspects counts a failed part against its members. Those that the search has already

@@ -152,7 +152,7 @@ func (w *work) completeContexts() error {
 		if cause != nil {
 			firstErr = cause
 		} else if wait.IsClosed(e.msg.Nacked()) {
-			firstErr = errors.New("the handler nacked a message")
+			firstErr = errors.New("the handler nacked a message in the batch")
 		}
 	}
 	return firstErr

@@ -12,8 +12,10 @@ import (
 var ErrPending = errors.New("return this error; the middleware makes the call and runs the handler again")
 
 var (
-	errSkipped        = errors.New("not made, because this attempt has already failed")
-	errUnusedResponse = fault.Refusal(fault.UnusedAnswerText + "; record the call by hand, or undo it")
+	errSkipped        = errors.New("skipped because the handler's current attempt has already failed")
+	errUnusedResponse = fault.Refusal(fault.UnusedAnswerText +
+		"; the call may have gone through, but a later run of the handler skipped it, " +
+		"so either record the outcome in your own data or undo the call at the provider")
 )
 
 // Ask returns the call's response if the delivery already has it. Otherwise, it returns an error

@@ -9,7 +9,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-var errBackingOff = errors.New("not made yet, because several calls in a row got no answer; check the other service")
+var errBackingOff = errors.New("postponed because several calls in a row got no response; " +
+	"check whether the provider is down")
 
 // breakers is a set of circuit breakers, one for each call name. An operator has to resolve every
 // uncertain call by hand, so once a service has left several in a row uncertain, new calls to it

@@ -25,13 +25,15 @@ func (c *Calls) Close(ctx context.Context) error {
 	var errs []error
 	if hasUnsavedResponse {
 		if err := c.flushResponse(ctx, c.pending); err != nil {
-			errs = append(errs, fault.WithCallID(c.pending.ID, fmt.Errorf("it was executed: %w", err)))
+			errs = append(errs, fault.WithCallID(c.pending.ID,
+				fmt.Errorf("the call was executed, but its response couldn't be saved: %w", err)))
 		}
 	}
 
 	for _, intent := range c.unmade {
 		if err := c.flushUnmade(ctx, intent); err != nil {
-			errs = append(errs, fault.WithCallID(intent.ID, fmt.Errorf("this delivery has not made it: %w", err)))
+			errs = append(errs, fault.WithCallID(intent.ID,
+				fmt.Errorf("this delivery didn't make the call, but couldn't delete the call's record: %w", err)))
 		}
 	}
 

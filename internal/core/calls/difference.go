@@ -33,15 +33,16 @@ func requestMismatchError(saved []byte, call *Pending) error {
 	problem := fault.OtherRequestText
 	if string(saved) == erasedRequest {
 		problem += ", or " + fault.ErasedRequestText
-		return fault.Refusal(problem + "; discard the event if it repeats that call")
+		return fault.Refusal(problem + "; discard this event if it only repeats the earlier call")
 	}
 
 	path := diffPath(call.RequestType, canonical.JSON(saved), canonical.JSON(call.Request))
 	if path != "" {
-		problem += ", which differs in $" + path
+		problem += " (the requests differ at $" + path + ")"
 	}
 
-	const fix = "; the request must be the same in each run, so derive its IDs and times from the message"
+	const fix = "; the handler must build the same request every time, " +
+		"so derive any IDs and timestamps from the message"
 	return fault.Refusal(problem + fix)
 }
 

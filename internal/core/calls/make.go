@@ -17,7 +17,7 @@ import (
 // the error shows whether a step succeeded.
 const noFault fault.Kind = 0
 
-var errInProgress = errors.New("an earlier attempt or another delivery may still be making it")
+var errInProgress = errors.New("an earlier attempt or another delivery may still be making this call")
 
 // MakePending obtains and saves the response that the handler's latest run asked for. The caller
 // must not hold a transaction or a connection. If MakePending fails, kind says who caused the
@@ -38,7 +38,7 @@ func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
 // complete takes the call through whichever steps it still needs.
 func (c *Calls) complete(ctx context.Context, call *Pending) (fault.Kind, error) {
 	if c.Ledger == nil {
-		return fault.Database, fmt.Errorf("%w: a %s cannot remember calls; it is not a CallLedger",
+		return fault.Database, fmt.Errorf("%w: Call.Once needs a store that implements CallLedger, but %s doesn't",
 			fault.ErrSetup, c.StoreType)
 	}
 

@@ -49,7 +49,8 @@ func (p *Pending) invoke(ctx context.Context, fn func(ctx context.Context) ([]by
 	// After the deadline, another delivery may be making the call. Shortly before it, even a
 	// healthy call would time out and become uncertain.
 	if time.Until(p.deadline) < p.Timeout/2 {
-		err := fmt.Errorf("%w: the wait for the database took most of its Timeout; check the size of the pool",
+		err := fmt.Errorf("%w: most of the call's Timeout was spent waiting for the database; "+
+			"check whether the connection pool is too small",
 			fault.ErrNotExecuted)
 		return nil, fault.UnavailableService(p.Name, err)
 	}

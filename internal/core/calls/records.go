@@ -119,8 +119,8 @@ func (c *Calls) shouldPark(waited time.Duration) bool {
 }
 
 func (c *Calls) reportWait(call *Pending) {
-	err := errors.New("an earlier attempt has no answer, " +
-		"and may be running at the other service until its Timeout has passed")
+	err := errors.New("an earlier attempt at this call may still be running at the provider; " +
+		"waiting for its response or for the call's Timeout to expire")
 	c.Waiter.ReportWait(fault.ReasonOtherSystem, fault.WithCallID(call.ID, err))
 }
 

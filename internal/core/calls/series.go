@@ -10,8 +10,8 @@ import (
 )
 
 var errChangingKey = fault.Refusal(fault.ChangingKeyText +
-	"; take the operation key from the message, not from a new row's ID, the time or a random value, " +
-	"and make several calls in a fixed order")
+	"; derive the operation key from the message rather than from a new row's ID, the clock or a random value, " +
+	"and if the handler makes several calls, make them in a fixed order")
 
 // series follows the calls of one event, and stops a handler whose operation key keeps changing.
 // It's safe for concurrent use, because deliveries of one event can overlap.
@@ -154,7 +154,8 @@ func (s *series) reopen() (hadFailed bool) {
 
 func (s *series) failLocked() {
 	suspects := slices.Concat(s.dropped, []ID{s.latest})
-	s.err = fmt.Errorf("%w; check the calls that it has already made, including %q", errChangingKey, suspects)
+	s.err = fmt.Errorf("%w; check with the provider for calls that were already made, including %q",
+		errChangingKey, suspects)
 	s.firstAsked = make(map[ID]int)
 }
 

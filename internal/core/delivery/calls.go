@@ -28,7 +28,8 @@ func (d *delivery) attemptWithCall() attemptResult {
 // closeCalls tries once more to save any unsaved call result, which is lost when the delivery ends.
 func (d *delivery) closeCalls() {
 	if err := d.calls.Close(d.Ctx); err != nil {
-		const line = "idempotency: cannot save the result of a call; settle it if it is listed as uncertain"
+		const line = "idempotency: can't save the outcome of an external call; " +
+			"if the web UI lists the call as uncertain, follow docs/guides/operate.md#settle-uncertain-calls"
 		d.runner.Logger.Error(line, err, d.Info().Fields())
 	}
 }

@@ -113,6 +113,7 @@ func (d *delivery) logIfStillInDoubt() {
 
 func (d *delivery) logDoubt(err error) {
 	const line = "idempotency: a failed handler may have committed part of its work, " +
-		"so its event could be skipped as a duplicate; check the event's writes as docs/troubleshooting.md describes"
+		"so its event could be skipped as a duplicate; " +
+		"check whether the event's writes are complete (see docs/troubleshooting.md#handlers-and-retries)"
 	d.runner.Logger.Error(line, err, d.Info().Fields())
 }

@@ -69,14 +69,15 @@ func (d *delivery) logFailure(err error, redeliveries int) {
 		fields["hint"] = redeliveryHint(err)
 	}
 
-	const line = "idempotency: event failed; a dead-letter queue takes it, or else the broker redelivers it"
+	const line = "idempotency: event failed; a dead-letter queue takes it if you have one, " +
+		"and otherwise the broker will redeliver it"
 	d.runner.Logger.Error(line, err, fields)
 }
 
 func (d *delivery) logRepeatedFailure(err error) {
-	line := "idempotency: event failed again, because other middleware retries it"
+	line := "idempotency: event failed again while other middleware was retrying it"
 	if d.runner.Policy.Retries > 0 {
-		line += "; WithRetries(0) keeps the attempts from multiplying"
+		line += "; use WithRetries(0) so that this library doesn't add its own retries to each attempt"
 	}
 
 	d.runner.Logger.Info(line, d.Info().Fields().Add(watermill.LogFields{"err": err.Error()}))
@@ -86,14 +87,15 @@ func (d *delivery) logRepeatedFailure(err error) {
 func redeliveryHint(err error) string {
 	if errors.Is(err, fault.ErrUncertain) {
 		return "the event keeps coming back, " +
-			"so later events of its queue or partition wait behind it until you settle the call; " +
-			"add parking.Wrap to let them continue, or set Repeat if a second call is better than none"
+			"and will block later events in its queue or partition until you settle the uncertain call; " +
+			"add parking.Wrap to let those events through, " +
+			"or set Call.Repeat if a duplicate call is better than a missed one"
 	}
 
 	// A PoisonQueue can fail unnoticed, because the router doesn't log the error of a publisher
 	// whose context was canceled.
-	return "the event keeps coming back; add parking or a PoisonQueue, " +
-		"or if you have one, add it after Timeout and check its publisher"
+	return "the event keeps coming back; add parking or a PoisonQueue, or if you already have a PoisonQueue, " +
+		"make sure it's added after the Timeout middleware and its publisher is working"
 }
 
 // logLost reports an unprocessed event that the broker won't redeliver.

@@ -17,15 +17,18 @@ var (
 		"wrap the error in idempotency.Permanent if no retry can help, " +
 		"or enable parking so that the library knows which retry is the last")
 
-	errMayBeOutage = errors.New("an outage may have caused the failure; fix the cause and retry the event")
+	errMayBeOutage = errors.New("the failure may have been caused by an outage, so it isn't treated as final; " +
+		"fix the cause and retry the event")
 
-	errNeedsOperator = errors.New("the event needs an operator's attention; follow the advice in its error")
+	errNeedsOperator = errors.New("this kind of failure has to be resolved manually; " +
+		"follow the advice in the event's original error")
 
-	errHasCaller = errors.New("the handler that called this one would take that for a success; " +
-		"register the callback in the calling handler")
+	errHasCaller = errors.New("this handler was called by another handler, " +
+		"which would mistake the handled failure for a success; register the callback in the calling handler instead")
 
-	errCallNotReached = errors.New("the previous retry failed in this call, and this retry didn't reach it; " +
-		"check whether the call was executed, and then retry the event")
+	errCallNotReached = errors.New("the event's previous retry failed on this call, " +
+		"and the current retry didn't get that far; " +
+		"check with the provider whether the call was executed, then retry the event")
 
 	errRowUnreadable = errors.New("can't read the parked event to check whether its failure is final")
 

@@ -53,7 +53,8 @@ func (d *delivery) expectRedelivery(err error) {
 	}
 
 	if becameStuck && !d.watch.IsWaiting() {
-		d.runner.Logger.Error("idempotency: event goes back to the broker each time", err, d.Info().Fields())
+		const line = "idempotency: event goes back to the broker each time it's delivered, and never completes"
+		d.runner.Logger.Error(line, err, d.Info().Fields())
 	}
 
 	// If every redelivery started with all its retries, an event whose retries outlast the broker's

@@ -84,7 +84,7 @@ func (d *delivery) tryToPark(kind fault.Kind, cause error) error {
 // notParkedError describes a failure to park. It quotes cause without wrapping it, so that
 // errors.Is only matches the reason why parking failed.
 func notParkedError(parkErr, cause error) error {
-	return fmt.Errorf("cannot park the event: %w; its own error: %s", parkErr, cause.Error())
+	return fmt.Errorf("cannot park the event: %w; the event's original error was: %s", parkErr, cause.Error())
 }
 
 // holdUnparked holds a message that couldn't be parked, and reports whether to try again.

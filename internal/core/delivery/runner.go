@@ -136,7 +136,7 @@ func (d *delivery) process() ([]*message.Message, error) {
 			panic(r) //nolint:forbidigo // Outer middleware or the router handles a store's panic.
 		}
 		if !hasReturned {
-			d.nack(errors.New("the handler left by runtime.Goexit"))
+			d.nack(errors.New("the handler called runtime.Goexit instead of returning"))
 		}
 	}()
 

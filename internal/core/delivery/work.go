@@ -74,7 +74,7 @@ func (d *delivery) Prepare(messages []*message.Message) ([]*message.Message, err
 	// A nested handler that gives up nacks the broker's original message. That doesn't show on
 	// d.msg if outer middleware gave us a copy.
 	if d.arrival.IsNacked() {
-		return nil, errors.New("the message has gone back to the broker")
+		return nil, errors.New("can't commit because the message has already been nacked")
 	}
 
 	stored, err := d.runner.Produced.Prepare(d.Ctx, d.source(), messages)

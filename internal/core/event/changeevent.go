@@ -127,22 +127,24 @@ func (c *changeEvent) validate() error {
 		{name: "source.name", value: c.Source.Name},
 	}
 	if missing := required.missingNames(); missing != "" {
-		problems = append(problems, "lacks "+missing)
+		problems = append(problems, "is missing "+missing)
 	}
 
 	isSupported := connector == connectorPostgreSQL || connector == connectorMySQL
 	if connector != "" && !isSupported {
 		problems = append(problems, fmt.Sprintf("comes from connector %.32q", connector))
-		return fmt.Errorf("%w: WithDebezium supports PostgreSQL and MySQL, but the change %s; use WithKey",
+		return fmt.Errorf("%w: WithDebezium supports only PostgreSQL and MySQL, but the change event %s; "+
+			"use WithKey instead",
 			fault.ErrMissingKey, strings.Join(problems, " and "))
 	}
 
 	if missing := c.position().missingNames(); missing != "" {
-		problems = append(problems, "lacks its position in "+missing)
+		problems = append(problems, "is missing its position ("+missing+")")
 	}
 
 	if len(problems) > 0 {
-		return fmt.Errorf("%w: the change %s; send Debezium's whole envelope, or use WithKey",
+		return fmt.Errorf("%w: the change event %s; configure the connector to send the full Debezium envelope, "+
+			"or use WithKey",
 			fault.ErrMissingKey, strings.Join(problems, " and "))
 	}
 	return nil

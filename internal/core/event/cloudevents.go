@@ -24,20 +24,20 @@ var sourceEscaper = strings.NewReplacer(`\`, `\\`, ` `, `\ `)
 func CloudEventKey(msg *message.Message) (string, error) {
 	attributes, err := cloudEventAttributes(msg, "id", "source")
 	if errors.Is(err, errInvalidJSON) {
-		return "", fmt.Errorf("%w: %w; check its producer", fault.ErrMissingKey, err)
+		return "", fmt.Errorf("%w: %w; check the producer", fault.ErrMissingKey, err)
 	}
 	if err != nil {
 		return "", err
 	}
 	if len(attributes) == 0 {
 		return "", fmt.Errorf("%w: the message has no CloudEvents attributes; "+
-			"check its producer and the subscriber's marshaler", fault.ErrMissingKey)
+			"check that the producer sets them and that the subscriber's marshaler keeps them", fault.ErrMissingKey)
 	}
 
 	id := attributes["id"]
 	source := attributes["source"]
 	if id == "" || source == "" {
-		return "", fmt.Errorf(`%w: a CloudEvent needs both "id" and "source"; it has %q and %q`,
+		return "", fmt.Errorf(`%w: a CloudEvent needs both "id" and "source", got id %q and source %q`,
 			fault.ErrInvalidKey, id, source)
 	}
 	return sourceEscaper.Replace(source) + " " + id, nil
@@ -84,7 +84,7 @@ func binaryAttributes(msg *message.Message, names []string) (map[string]string, 
 				continue
 			}
 			if previous, ok := attributes[name]; ok && previous != value {
-				return nil, fmt.Errorf("%w: the message has two values for CloudEvents attribute %q: %q and %q",
+				return nil, fmt.Errorf("%w: the message has conflicting values for CloudEvents attribute %q: %q and %q",
 					fault.ErrInvalidKey, name, previous, value)
 			}
 			attributes[name] = value
@@ -150,7 +150,7 @@ func hasValue(raw json.RawMessage) bool {
 // encoding/json would replace them all with U+FFFD, which could give different events the same ID.
 func decodeString(raw json.RawMessage) (string, error) {
 	if !utf8.Valid(raw) {
-		return "", errors.New("it is not valid UTF-8")
+		return "", errors.New("the value is not valid UTF-8")
 	}
 
 	var value string
@@ -161,7 +161,7 @@ func decodeString(raw json.RawMessage) (string, error) {
 	// A lone surrogate decodes to U+FFFD. This check also rejects a genuine U+FFFD if the string
 	// has any \u escape.
 	if strings.ContainsRune(value, utf8.RuneError) && bytes.Contains(raw, []byte(`\u`)) {
-		return "", errors.New("it contains half of a surrogate pair")
+		return "", errors.New("the value contains an unpaired UTF-16 surrogate")
 	}
 	return value, nil
 }

@@ -24,8 +24,9 @@ func (c *Comparison) CheckConflict(msg *message.Message, fingerprint []byte, rec
 	if strings.HasPrefix(record.Topic, DiscardedPrefix) {
 		return fault.ErrConflictWithDiscarded
 	}
-	return fmt.Errorf("%w: type, source or payload differ from what was processed at %s; give each event its own ID, "+
-		"use WithIgnoredFields or WithProtobuf, or compare other content by WithFingerprint",
+	return fmt.Errorf("%w: the type, source or payload doesn't match the event that was processed at %s; "+
+		"if these are different events, give each its own ID; "+
+		"otherwise, adjust the comparison with WithIgnoredFields, WithProtobuf or WithFingerprint",
 		fault.ErrConflict, record.ClaimedAt.UTC().Format(time.RFC3339))
 }
 

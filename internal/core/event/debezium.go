@@ -57,8 +57,8 @@ func (r *Reader) IsTombstone(msg *message.Message) bool {
 // the connector's configuration.
 func unsupportedRecordError(payload []byte) error {
 	if !json.Valid(payload) || mayBeStructured(payload) {
-		return fmt.Errorf("%w: the record is not in Debezium's JSON; "+
-			"set value.converter to org.apache.kafka.connect.json.JsonConverter", fault.ErrMissingKey)
+		return fmt.Errorf("%w: the record isn't in Debezium's JSON format; "+
+			"set the connector's value.converter to org.apache.kafka.connect.json.JsonConverter", fault.ErrMissingKey)
 	}
 
 	// An envelope that wasn't recognized lacks required fields, and validate says which ones.
@@ -71,7 +71,8 @@ func unsupportedRecordError(payload []byte) error {
 		}
 	}
 
-	return fmt.Errorf("%w: the record is not a change, and lacks the outbox router's header %q; "+
-		"remove transforms such as ExtractNewRecordState, and subscribe to no heartbeat, transaction or schema topic",
+	return fmt.Errorf("%w: the record isn't a Debezium change event and has no %q header from the outbox event router; "+
+		"remove transforms such as ExtractNewRecordState, "+
+		"and don't subscribe to heartbeat, transaction or schema topics",
 		fault.ErrMissingKey, debeziumOutboxHeader)
 }

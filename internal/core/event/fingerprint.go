@@ -63,11 +63,11 @@ func (c *Comparison) Validate() error {
 
 	var errs []error
 	if !usesDefault && (len(c.Ignored) > 0 || c.Protobuf != nil) {
-		errs = append(errs, errors.New("WithIgnoredFields and WithProtobuf have no effect with WithFingerprint; "+
-			"remove it or them"))
+		errs = append(errs, errors.New("WithIgnoredFields and WithProtobuf have no effect when WithFingerprint is set; "+
+			"remove either those options or WithFingerprint"))
 	}
 	if slices.Contains(c.Ignored, "") {
-		errs = append(errs, errors.New(`WithIgnoredFields: a path is empty; name a field, such as "sent_at"`))
+		errs = append(errs, errors.New(`WithIgnoredFields: path must not be empty; pass a field name such as "sent_at"`))
 	}
 	if c.Protobuf != nil && c.Protobuf.err != nil {
 		errs = append(errs, fmt.Errorf("WithProtobuf: %w", c.Protobuf.err))

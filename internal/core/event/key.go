@@ -69,13 +69,13 @@ func FirstKey(fns ...KeyFunc) KeyFunc {
 func CheckID(id string, limit int) error {
 	switch {
 	case id == "":
-		return errors.New("it is empty")
+		return errors.New("the value is empty")
 	case len(id) > limit:
-		return fmt.Errorf("it has %d bytes; the limit is %d", len(id), limit)
+		return fmt.Errorf("the value is %d bytes long, but the limit is %d", len(id), limit)
 	case strings.IndexByte(id, 0) >= 0:
-		return errors.New("it contains a NUL byte")
+		return errors.New("the value contains a NUL byte")
 	case !utf8.ValidString(id):
-		return errors.New("it is not valid UTF-8")
+		return errors.New("the value is not valid UTF-8")
 	}
 	return nil
 }
@@ -111,7 +111,7 @@ func wrapKeyError(msg *message.Message, err error) error {
 	case errors.Is(err, fault.ErrMissingKey):
 		// The metadata values are left out because they may contain secrets.
 		names := slices.Sorted(maps.Keys(msg.Metadata))
-		return fmt.Errorf("%w; the message's metadata has the names %.64q", err, names)
+		return fmt.Errorf("%w; the message's metadata keys are %.64q", err, names)
 	case errors.Is(err, fault.ErrInvalidKey):
 		return err
 	default:

@@ -71,19 +71,19 @@ func reencodersByName[M any](
 	events []any,
 ) (map[string]reencoder, error) {
 	if unmarshaler == nil || marshal == nil || len(events) == 0 {
-		return nil, errors.New("an argument is missing; give a marshaler, a function and at least one event type")
+		return nil, errors.New("missing argument; pass an unmarshaler, a marshal function and at least one event type")
 	}
 
 	reencoders := make(map[string]reencoder)
 	for _, event := range events {
 		pointerType := reflect.TypeOf(event)
 		if _, ok := event.(M); !ok || pointerType.Kind() != reflect.Pointer {
-			return nil, fmt.Errorf("%T is not a protobuf message; give a pointer, such as &pb.OrderPlaced{}", event)
+			return nil, fmt.Errorf("%T is not a protobuf message; pass a pointer such as &pb.OrderPlaced{}", event)
 		}
 
 		name := unmarshaler.Name(event)
 		if reencoders[name] != nil {
-			return nil, fmt.Errorf("two event types have the name %q; remove one", name)
+			return nil, fmt.Errorf("two event types are both named %q; remove one of them", name)
 		}
 		reencoders[name] = newReencoder(unmarshaler, marshal, pointerType.Elem())
 

@@ -102,12 +102,12 @@ func (r *Reader) CheckAge(msg *message.Message, eventID string, parkedFor time.D
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("%w: its time is unknown: %w", fault.ErrTooOld, err)
+		return fmt.Errorf("%w: its time is unknown, so it's assumed to be too old: %w", fault.ErrTooOld, err)
 	}
 
 	age := time.Since(happenedAt)
 	if age-parkedFor > *r.Horizon {
-		return fmt.Errorf("%w: it happened %v ago; the limit is %v",
+		return fmt.Errorf("%w: it happened %v ago, but the limit is %v",
 			fault.ErrTooOld, age.Round(time.Second), *r.Horizon)
 	}
 	return nil
@@ -122,5 +122,5 @@ func (r *Reader) addDebeziumHint(msg *message.Message, err error) error {
 	if _, ok := parseChangeEvent(msg.Payload); !ok {
 		return err
 	}
-	return fmt.Errorf("%w; this is a change of Debezium, so use WithDebezium", err)
+	return fmt.Errorf("%w; the message looks like a Debezium change event, so use WithDebezium", err)
 }

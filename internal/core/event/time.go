@@ -34,7 +34,7 @@ func Time(msg *message.Message, eventID string) (time.Time, error) {
 		if inferred, ok := inferTime(msg, eventID); ok {
 			return inferred, nil
 		}
-		return time.Time{}, fmt.Errorf("the event ID contains no time, and %w", err)
+		return time.Time{}, fmt.Errorf("the event ID doesn't contain a timestamp, and %w", err)
 	}
 	if err != nil {
 		return time.Time{}, err
@@ -46,7 +46,8 @@ func Time(msg *message.Message, eventID string) (time.Time, error) {
 	if inferred, ok := inferTime(msg, eventID); ok {
 		return inferred, nil
 	}
-	return time.Time{}, errors.New("the message has no CloudEvents time, and its event ID contains none")
+	return time.Time{}, errors.New("the message has no CloudEvents time attribute, " +
+		"and its event ID doesn't contain a timestamp")
 }
 
 // inferTime finds the time of an event that has no CloudEvents time attribute.

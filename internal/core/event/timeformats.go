@@ -35,14 +35,15 @@ func parseTimestamp(value string) (time.Time, error) {
 	if parts, ok := splitTimestamp(value); ok {
 		if parts.offset == "" {
 			return time.Time{}, fmt.Errorf("time %q has no time zone; "+
-				"let the producer add Z or an offset such as +01:00", value)
+				"have the producer append Z or an offset such as +01:00", value)
 		}
 		if variant, ok := parts.parse(); ok {
 			return variant, nil
 		}
 	}
 
-	return time.Time{}, fmt.Errorf("%w; let the producer write RFC 3339, such as 2026-02-03T04:05:06Z", rfc3339Err)
+	return time.Time{}, fmt.Errorf("%w; have the producer use RFC 3339 format, such as 2026-02-03T04:05:06Z",
+		rfc3339Err)
 }
 
 // timestampParts is a timestamp that matched [timestampPattern]. Any part but the date may be

@@ -64,20 +64,21 @@ var (
 // ErrRepeated means that inner middleware reran a failed handler in the same transaction. The
 // transaction is rolled back, or the failed run's writes would commit along with the next run's.
 var ErrRepeated = errors.New("the handler failed and ran again in one transaction; " +
-	"use Install, or put middleware.Retry outside of this middleware")
+	"use Install, or move middleware.Retry outside the idempotency middleware so that each retry gets a new transaction")
 
 // ErrSharedName means that a parked event was retried by a handler with a different subscriber ID
 // than the one that parked it.
-var ErrSharedName = errors.New("a handler with another subscriber ID got its parked event; " +
-	"give each handler its own name in parking.Lot, or restore the old subscriber ID")
+var ErrSharedName = errors.New("this subscriber's parked event was picked up " +
+	"by a handler with a different subscriber ID; " +
+	"pass a unique name to parking.Lot.Subscriber for each handler, or restore the handler's old subscriber ID")
 
 // ErrCorrected ends the retry of a parked event that has been changed or removed in the meantime.
 // If the event is still parked, it's picked up again with its new payload.
-var ErrCorrected = errors.New("the event was corrected or removed since this retry began")
+var ErrCorrected = errors.New("the parked event was corrected or removed after this retry began")
 
 // ErrUnsettled is returned by a store's Rollback if the handler may have committed the claim, and
 // the database failed before the store could check or delete it. Another Rollback tries again.
-var ErrUnsettled = errors.New("can't make sure that the failed attempt left no claim")
+var ErrUnsettled = errors.New("can't verify that the failed attempt's claim was rolled back or deleted")
 
 // Guard calls fn, and turns a panic into an error that includes the stack trace.
 func Guard(fn func() error) (err error) {

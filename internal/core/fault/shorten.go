@@ -18,7 +18,7 @@ func Shorten(err error) error {
 
 // cutMiddle shortens an overlong message. It keeps the end, which describes the innermost cause.
 func cutMiddle(text string) string {
-	const gap = " ... (the log has the whole text) ... "
+	const gap = " ... (see the log for the full error) ... "
 	const tailLength = limits.MaxErrorText / 4
 	const headLength = limits.MaxErrorText - tailLength - len(gap)
 

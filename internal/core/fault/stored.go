@@ -37,7 +37,7 @@ const discardedText = "the first event with this ID was discarded"
 
 // ErrConflictWithDiscarded is a conflict with an event that was discarded. It usually means that
 // the producer has sent a corrected version under the same event ID.
-var ErrConflictWithDiscarded = fmt.Errorf("%w: %s; look it up on the operator page for the next steps",
+var ErrConflictWithDiscarded = fmt.Errorf("%w: %s; search for the event ID in the web UI to see what to do next",
 	ErrConflict, discardedText)
 
 // IsConflictWithDiscarded reports whether a stored error is [ErrConflictWithDiscarded].

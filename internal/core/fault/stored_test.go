@@ -14,6 +14,8 @@ const (
 	halfDoneRow = "the handler committed part of its work and then failed; repair its writes before a replay: transaction has ended\nout of paper"
 	conflictRow = "event ID reused with different content: type, source or payload differ from what was processed at 2026-12-01T08:00:00Z; " +
 		"give each event its own ID, use WithIgnoredFields or WithProtobuf, or compare other content by WithFingerprint"
+	rewordedConflictRow = "event ID reused with different content: the type, source or payload doesn't match the event that was processed at 2026-12-01T08:00:00Z; " +
+		"if these are different events, give each its own ID; otherwise, adjust the comparison with WithIgnoredFields, WithProtobuf or WithFingerprint"
 	uncertainRow = `call "capture/O-\"7\"": the call may have been executed; look it up and settle it with AnswerCall or ForgetCall`
 	callRow      = `after call "other/1": idempotency: call "capture/O-8": card declined`
 )
@@ -27,6 +29,7 @@ func TestFrozenRowsAreRecognised(t *testing.T) {
 	for row, want := range map[string]meaning{
 		halfDoneRow:              {isHalfDone: true},
 		conflictRow:              {isConflict: true},
+		rewordedConflictRow:      {isConflict: true},
 		"nested: " + conflictRow: {},
 		uncertainRow:             {call: `capture/O-"7"`},
 		callRow:                  {call: "capture/O-8"},

@@ -30,7 +30,8 @@ func (t *Tracker) runScheduledDeletion() {
 
 	// isDeletionScheduled allows only one run at a time, so lastDeleteFailed needs no lock.
 	if err != nil && !t.lastDeleteFailed {
-		const line = "idempotency: published messages are still stored; trying to delete them until it succeeds"
+		const line = "idempotency: published messages are still stored because they couldn't be deleted " +
+			"from the database; retrying until the deletion succeeds"
 		t.Logger.Error(line, err, nil)
 	}
 	t.lastDeleteFailed = err != nil

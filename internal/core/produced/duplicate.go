@@ -36,8 +36,8 @@ func (t *Tracker) PrepareRepublish(
 	}
 
 	if compat.HasNoPublisher(ctx) {
-		return nil, fmt.Errorf("%w: the handler has no publisher any more; "+
-			"discard them with DeleteProduced of the store", fault.ErrUnpublishable)
+		return nil, fmt.Errorf("%w: the handler no longer has a publisher; "+
+			"discard the messages with the store's DeleteProduced method", fault.ErrUnpublishable)
 	}
 
 	// Another delivery or the recovery job may be publishing the messages right now.
@@ -81,7 +81,7 @@ func waitForPublication(ctx context.Context, watch *progress.Watch, pub *publica
 func (t *Tracker) backOffOrGiveUp(ctx context.Context, from Source) error {
 	lastErr, hasGivenUp := t.unpublishable.LoadAndDelete(from.Key)
 	if hasGivenUp {
-		return fmt.Errorf("%w: %v; they stay stored, and the handler tries again each minute",
+		return fmt.Errorf("%w: %v; the messages are still in the database, and will be retried every minute",
 			fault.ErrUnpublishable, lastErr)
 	}
 
@@ -91,7 +91,7 @@ func (t *Tracker) backOffOrGiveUp(ctx context.Context, from Source) error {
 	// Without a dead-letter queue, the count keeps growing. Give up only at each multiple of the
 	// limit, so that the redeliveries in between still try to publish.
 	if redeliveries > 0 && redeliveries%limits.ManyRedeliveries == 0 {
-		return fmt.Errorf("%w: the event came back %d times; see the publisher's errors",
+		return fmt.Errorf("%w: the event has been redelivered %d times; check the logs for the publisher's errors",
 			fault.ErrUnpublishable, redeliveries)
 	}
 

@@ -103,7 +103,8 @@ func (t *Tracker) logIntercepted(info event.Info) {
 	}
 
 	const line = "idempotency: other middleware has dropped or replaced returned messages, " +
-		"which now count as published; unless that is intended, see docs/troubleshooting.md"
+		"so the originals are treated as published and won't be retried; " +
+		"if that isn't intentional, see docs/troubleshooting.md#publishing-and-the-outbox"
 	t.Logger.Error(line, nil, info.Fields())
 }
 

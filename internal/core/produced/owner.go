@@ -7,8 +7,9 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-var errOrphaned = errors.New("no handler of this process replaces the one that returned them; " +
-	"start one, or discard them with DeleteProduced")
+var errOrphaned = errors.New("no handler in this process matches the one that returned these messages; " +
+	"run a handler with the original subscriber ID and topics, " +
+	"or discard the messages with the store's DeleteProduced method")
 
 // Neighbors tells a handler's recovery job about the other handlers in the process.
 type Neighbors interface {

@@ -29,7 +29,8 @@ func (p *passRunner) run(ctx context.Context, pass func(ctx context.Context) err
 		return pass(background.WithPoll(passCtx, p.nextPoll()))
 	})
 	if err != nil && !p.lastFailed && ctx.Err() == nil {
-		const line = "idempotency: search for returned messages that are left behind failed; trying again each minute"
+		const line = "idempotency: can't check for unpublished messages left behind by other instances; " +
+			"retrying every minute"
 		p.logger.Error(line, err, p.fields)
 	}
 	p.lastFailed = err != nil

@@ -28,11 +28,13 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 	}
 
 	if compat.HasNoPublisher(ctx) {
-		return nil, fmt.Errorf("%w: handler %q returned messages but has no publisher; use router.AddHandler",
+		return nil, fmt.Errorf("%w: handler %q returned messages but has no publisher; "+
+			"register the handler with router.AddHandler and pass a publisher",
 			fault.ErrSetup, from.Handler)
 	}
 	if len(produced) > limits.MaxProduced {
-		return nil, fmt.Errorf("handler returned %d messages; the limit is %d, so publish them through package outbox",
+		return nil, fmt.Errorf("handler returned %d messages, but the limit is %d; "+
+			"publish them through the outbox package instead",
 			len(produced), limits.MaxProduced)
 	}
 
@@ -42,10 +44,10 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 
 	for i, msg := range produced {
 		if msg == nil {
-			return nil, fmt.Errorf("handler returned a nil message (number %d)", i)
+			return nil, fmt.Errorf("handler returned a nil message at index %d", i)
 		}
 		if err := ensureUUID(msg); err != nil {
-			return nil, fmt.Errorf("UUID of returned message %d: %w", i, err)
+			return nil, fmt.Errorf("returned message %d has an invalid UUID: %w", i, err)
 		}
 		if err := addEventID(indexByID, i, msg); err != nil {
 			return nil, err
@@ -57,7 +59,8 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 	}
 
 	if size > limits.MaxProducedBytes {
-		return nil, fmt.Errorf("handler returned %d bytes; the limit is %d, so publish them through package outbox",
+		return nil, fmt.Errorf("handler returned messages totaling %d bytes, but the limit is %d; "+
+			"publish them through the outbox package instead",
 			size, limits.MaxProducedBytes)
 	}
 
@@ -83,8 +86,8 @@ func prepareDelays(topic string, inherited delays.Delay, produced, stored []*mes
 			return fmt.Errorf("returned message %d: %w", i, err)
 		}
 		if delay.IsPending() && !event.HasValidUTF8(topic, msg) {
-			return fmt.Errorf("returned message %d can't be delayed, because its topic, UUID or metadata "+
-				"is not UTF-8; encode it", i)
+			return fmt.Errorf("returned message %d can't be delayed because its topic, UUID or metadata "+
+				"isn't valid UTF-8; encode binary values as text, for example with base64", i)
 		}
 
 		delay.SetIn(stored[i].Metadata)
@@ -113,7 +116,8 @@ func addEventID(indexByID map[string]int, index int, msg *message.Message) error
 
 	if earlier, ok := indexByID[id]; ok {
 		return fmt.Errorf("returned messages %d and %d have the same event ID %q, "+
-			"so a consumer would skip one; give each its own metadata %q", earlier, index, id, event.IDMetadata)
+			"so a consumer would skip one as a duplicate; set metadata %q to a different value in each message",
+			earlier, index, id, event.IDMetadata)
 	}
 
 	indexByID[id] = index
@@ -131,8 +135,8 @@ func (t *Tracker) checkNotOwnEvent(from Source, topic string, msg *message.Messa
 	// Only a matching ID matters here. A missing or invalid one is reported when msg is consumed.
 	id, _ := t.Events.ID(msg)
 	if id.Stored == from.EventID {
-		return fmt.Errorf("handler returned its own event %q to its own topic, "+
-			"where it would be skipped as a duplicate; give the message a new ID", id.Stored)
+		return fmt.Errorf("handler returned a message with the same event ID (%q) and topic as the incoming event, "+
+			"so the message would be skipped as a duplicate; give the returned message a new event ID", id.Stored)
 	}
 	return nil
 }

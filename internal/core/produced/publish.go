@@ -16,7 +16,7 @@ import (
 // ErrMaybeDropped means that a publisher's success can't be trusted, so the messages must stay
 // stored.
 var ErrMaybeDropped = errors.New("idempotency: the GoChannel may have no subscribers left during the shutdown; " +
-	"the returned messages stay stored, and will be published again")
+	"the handler's returned messages are still in the database, and will be published again later")
 
 // Publish publishes a handler's returned messages, and retries for up to MaxHold. If it relied on
 // redeliveries instead, a broker with a delivery limit would drop the event while the publisher is

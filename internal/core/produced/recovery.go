@@ -17,7 +17,7 @@ import (
 )
 
 const notRecoveredLogLine = "idempotency: messages that another instance left behind were not published; " +
-	"see Unpublished of the store"
+	"call the store's Unpublished method to list the affected events"
 
 // allSubscribers is the subscriber ID that makes [Finder.Unpublished] search every subscriber.
 const allSubscribers = ""
