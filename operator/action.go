@@ -72,7 +72,7 @@ type action struct {
 	// auditPhrase follows the user's name when an audit record is displayed.
 	auditPhrase string
 
-	// argsHelp completes the sentence "The command takes ...".
+	// argsHelp completes the sentence "This command takes ...".
 	argsHelp string
 
 	// groupAction names the action that the CLI tries instead if the ID matches no single event.
@@ -120,10 +120,10 @@ const (
 
 // These values of argsHelp are shared by several actions.
 const (
-	parkedOrGroupArgs = "a subscriber ID and the event ID, number or group of a parked event"
-	parkedEventArgs   = "a subscriber ID and the event ID or number of a parked event"
-	parkedGroupArgs   = "a subscriber ID and a group of parked events"
-	callArgs          = "the name and the operation key of a call"
+	parkedOrGroupArgs = "a subscriber ID and a parked event's ID, number or group"
+	parkedEventArgs   = "a subscriber ID and a parked event's ID or number"
+	parkedGroupArgs   = "a subscriber ID and the ID of a group of parked events"
+	callArgs          = "a call's name and operation key"
 )
 
 func (a action) needsID() bool {

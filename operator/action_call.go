@@ -8,14 +8,14 @@ import (
 )
 
 var executedAction = action{
-	Question:    "Was this call executed?",
-	Consequence: "The handler continues with the answer that you enter. Look it up at the other service first.",
-	Button:      "It was executed",
+	Question:    "Mark this call as executed?",
+	Consequence: "The handler will receive the response that you enter, so check the provider's records first.",
+	Button:      "Mark as executed",
 	NeedsAnswer: true,
 
-	successText: "The answer was saved. " +
-		"Now retry the events that wait for it, or replay them from the dead-letter queue.",
-	auditPhrase: "entered the answer of the call",
+	successText: "The response was saved. Now retry the events that are waiting for this call, " +
+		"or replay them from the dead-letter queue.",
+	auditPhrase: "entered the call's response",
 	argsHelp:    callArgs,
 
 	kind:    kindCall,
@@ -24,13 +24,13 @@ var executedAction = action{
 }
 
 var notExecutedAction = action{
-	Question: "Was this call not executed?",
-	Consequence: "The next delivery makes the call again. " +
-		"If it was executed after all, it happens twice, so look it up at the other service first.",
-	Button: "It was not executed",
+	Question: "Mark this call as not executed?",
+	Consequence: "The call will be made again the next time its event is delivered. " +
+		"Check the provider's records first, because if the call did go through, it will be executed twice.",
+	Button: "Mark as not executed",
 
-	successText: "The next delivery makes the call again. " +
-		"Now retry the events that wait for it, or replay them from the dead-letter queue.",
+	successText: "The call was marked as not executed, so it can be made again. " +
+		"Now retry the events that are waiting for it, or replay them from the dead-letter queue.",
 	auditPhrase: "marked the call as not executed",
 	argsHelp:    callArgs,
 
@@ -45,10 +45,10 @@ func prepareExecuted(ctx context.Context, store Store, c *change) error {
 	}
 
 	if c.Call.Answer != nil {
-		c.Question = "Replace the answer to this call?"
-		c.Consequence = "A handler may have used the old answer. If so, also correct what it wrote. " +
-			"A new answer does not help an event that failed because its request differs from the saved one."
-		c.Button = "Replace the answer"
+		c.Question = "Replace this call's response?"
+		c.Consequence = "If a handler has already used the old response, you'll also need to fix the data it wrote. " +
+			"A new response won't help an event that failed because its request differs from the saved one."
+		c.Button = "Replace response"
 	}
 	return nil
 }
@@ -63,8 +63,8 @@ func prepareNotExecuted(ctx context.Context, store Store, c *change) error {
 	}
 
 	if c.Call.Answer != nil {
-		return fmt.Errorf("%w: the call has an answer, so it was executed; "+
-			"if the answer is wrong, replace it", errRefused)
+		return fmt.Errorf("%w: this call has a saved response, so it was executed; "+
+			"if the response is wrong, replace it instead", errRefused)
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func prepareCall(ctx context.Context, store Store, c *change) error {
 	c.Call = &found
 
 	if found.IsUnderWay {
-		return fmt.Errorf("%w: a consumer may be making this call at the moment; try again in a minute", errRefused)
+		return fmt.Errorf("%w: this call may still be in progress; try again in a minute", errRefused)
 	}
 	return nil
 }

@@ -9,19 +9,18 @@ import (
 
 var forgetAction = action{
 	Question: "Process this event again?",
-	Consequence: "The next delivery runs the handler once more. " +
-		"The event then runs after those that have come since, so it may overwrite newer data. " +
-		"To keep the order, use the command forget --since. " +
-		"What the handler wrote the first time stays, so undo that first. " +
-		"Messages that it has not published yet are deleted.",
-	Button: "Process it again",
+	Consequence: "The handler will run again the next time this event is delivered. " +
+		"Undo the handler's earlier writes first, or they'll be applied twice. " +
+		"The event will run out of order, so it may overwrite newer data; " +
+		`if order matters, use "idempotency forget --since" instead. ` +
+		"Any messages that the handler returned for this event and that haven't been published yet will be deleted.",
+	Button: "Process again",
 
-	successText: "The claim was deleted, so the next delivery runs the handler, " +
-		"after the events that have come since. " +
-		"Unless a replay brings the event, publish it again with the same event ID, " +
+	successText: "The claim was deleted, so the handler will process the event the next time it's delivered, " +
+		"after any newer events. To have it delivered, replay it, resend it with the same event ID, " +
 		"or move it from the dead-letter queue back to its topic.",
-	auditPhrase: "chose to process the event again",
-	argsHelp:    "a subscriber ID and the whole event ID of a processed event",
+	auditPhrase: "deleted the claim so that the event can be processed again",
+	argsHelp:    "a subscriber ID and the full ID of a processed event",
 
 	kind:    kindEvent,
 	prepare: prepareForget,
@@ -29,16 +28,16 @@ var forgetAction = action{
 }
 
 var discardUnpublishedAction = action{
-	Question: "Discard the messages of this event?",
-	Consequence: "The messages that the handler returned are deleted and never published. " +
-		"The event stays processed.",
-	Button:        "Discard the messages",
+	Question: "Discard this event's unpublished messages?",
+	Consequence: "The messages that the handler returned will be deleted without being published. " +
+		"The event will still count as processed.",
+	Button:        "Discard messages",
 	IsDestructive: true,
 
 	successText: "The messages were deleted.",
 	auditPhrase: "discarded the unpublished messages",
-	argsHelp: "a subscriber ID and an event whose returned messages are not yet published; " +
-		"for a parked event, use discard-parked",
+	argsHelp: "a subscriber ID and the ID of an event with unpublished messages; " +
+		"to discard a parked event, use discard-parked",
 
 	kind:    kindEvent,
 	prepare: prepareDiscardUnpublished,
@@ -51,9 +50,9 @@ func prepareForget(ctx context.Context, store Store, c *change) error {
 	}
 
 	if parking.IsDiscarded(c.Record) {
-		c.Consequence = "The event was discarded or skipped, so the handler has written nothing for it. " +
-			"A call that it has made is not repeated. " +
-			"The next delivery runs the handler, after the events that have come since."
+		c.Consequence = "This event was discarded or skipped, so there are no writes to undo. " +
+			"The handler will process it the next time it's delivered, after any newer events. " +
+			"External calls that the handler has already made for it won't be repeated."
 	}
 	return nil
 }

@@ -12,12 +12,13 @@ import (
 // change.
 var correctAction = action{
 	Question: "Correct this event and retry it?",
-	Consequence: "Only this handler gets the new payload. The event keeps its ID and its place in the order. " +
-		"If the handler has already made a call, keep the fields that went into it, or the call may be made twice.",
+	Consequence: "Only this handler will see the new payload, and the event will keep its ID and its place in line. " +
+		"If the handler has already made an external call for this event, " +
+		"don't change the fields that the call uses, or it may be made twice.",
 	Button: "Save and retry",
 
 	successText: "The correction was saved. " +
-		"The event runs as soon as no earlier one with its ordering key is parked.",
+		"The event will be retried as soon as no earlier event with the same ordering key is parked.",
 	auditPhrase: "corrected the payload",
 	argsHelp:    parkedEventArgs,
 
@@ -38,9 +39,9 @@ func prepareCorrect(ctx context.Context, store Store, c *change) error {
 	c.Correction = &correction{before: payload}
 
 	if c.Parked.EventID == "" {
-		c.Consequence = "This message has no event ID, so a correction helps only if the ID comes from the payload. " +
-			"Enter the ID that the producer meant. " +
-			"Only this handler gets the new payload, after the events that have come since."
+		c.Consequence = "This message has no event ID, so correcting it will only help " +
+			"if the ID is read from the payload. Enter the ID that the producer intended. " +
+			"Only this handler will see the new payload, and it will process the event after any newer ones."
 	}
 	return nil
 }
@@ -57,8 +58,8 @@ func readCurrentPayload(ctx context.Context, store Store, number int64) ([]byte,
 	}
 
 	if content.PayloadBytes > maxCorrectionBytes {
-		return nil, fmt.Errorf("%w: the stored payload is above the limit of %d MiB; "+
-			"let the handler tolerate its fault", errRefused, maxCorrectionBytes/mebibyte)
+		return nil, fmt.Errorf("%w: this payload is too large to correct (the limit is %d MiB); "+
+			"change the handler to accept it instead", errRefused, maxCorrectionBytes/mebibyte)
 	}
 
 	if content.Correction != nil {

@@ -9,9 +9,9 @@ import (
 
 var discardParkedAction = action{
 	Question: "Discard this event?",
-	Consequence: "Its message is deleted and never processed, even in a replay. " +
-		"The events behind it go on without it. You cannot undo this.",
-	Button:        "Discard it",
+	Consequence: "The event will be deleted and never processed, even in a replay. " +
+		"Any events waiting behind it will continue. This can't be undone.",
+	Button:        "Discard event",
 	IsDestructive: true,
 
 	successText: "The event was discarded.",
@@ -26,14 +26,14 @@ var discardParkedAction = action{
 
 var discardGroupAction = action{
 	Question: "Discard these events?",
-	Consequence: "The messages of all these events are deleted and never processed, even in a replay. " +
-		"The events behind them go on, and events that fail from now on stay parked. You cannot undo this. " +
-		"To keep a copy, first run the command group with --json.",
-	Button:        "Discard them",
+	Consequence: "These events will be deleted and never processed, even in a replay. " +
+		"Any events waiting behind them will continue, and events that fail from now on aren't affected. " +
+		`This can't be undone, so to keep a copy, run "idempotency group --json" first.`,
+	Button:        "Discard events",
 	IsDestructive: true,
 
-	successText: "Discarded: %s.",
-	auditPhrase: "discarded the event with its group",
+	successText: "Discarded %s.",
+	auditPhrase: "discarded the event as part of a group",
 	argsHelp:    parkedGroupArgs,
 
 	kind:    kindGroup,
@@ -43,14 +43,15 @@ var discardGroupAction = action{
 
 // discardKeyAction gets its question from [prepareDiscardKey], which knows the number of events.
 var discardKeyAction = action{
-	Consequence: "The messages of all these events are deleted and never processed, even in a replay. " +
-		"Those behind the first were never tried, and may be healthy. Events that are parked from now on stay. " +
-		"You cannot undo this. To keep a copy, first run the command export.",
-	Button:        "Discard them",
+	Consequence: "These events will be deleted and never processed, even in a replay. " +
+		"Only the first one has been tried, so there may be nothing wrong with the others. " +
+		"Events that are parked from now on aren't affected. " +
+		`This can't be undone, so to keep a copy, run "idempotency export" first.`,
+	Button:        "Discard events",
 	IsDestructive: true,
 
-	successText: "Discarded: %s.",
-	auditPhrase: "discarded the event with the others of its ordering key",
+	successText: "Discarded %s.",
+	auditPhrase: "discarded the event along with others that have the same ordering key",
 	argsHelp:    parkedEventArgs,
 
 	kind:    kindKey,
@@ -80,7 +81,7 @@ func prepareDiscardKey(ctx context.Context, store Store, c *change) error {
 		// ahead with the events read so far, so the queue is stored even after an error.
 		queue, err := readKeyQueue(ctx, table, c.Parked)
 		c.keyQueue = queue
-		c.Question = "Discard this event and the " + display.Count(queue.countBehind()) + " behind it?"
+		c.Question = "Discard this event and the " + display.Count(queue.countBehind()) + " waiting behind it?"
 		return err
 	})
 }

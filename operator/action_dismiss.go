@@ -7,15 +7,15 @@ import (
 )
 
 var dismissAction = action{
-	Question: "Take this event off the list?",
-	Consequence: "Only its error is deleted. " +
-		"If the event has to be processed, replay it first, and it leaves the list by itself.",
-	Button: "Take it off the list",
+	Question: "Dismiss this failed event?",
+	Consequence: "This only removes the event from the list of failures. " +
+		"If the event still needs to be processed, replay it instead, and it will leave the list once it succeeds.",
+	Button: "Dismiss event",
 
-	successText: "The event was taken off the list.",
-	auditPhrase: "took the event off the list",
-	argsHelp: "a subscriber ID and the event ID or group of a failed event; " +
-		"a parked event leaves the list when its retry succeeds",
+	successText: "The failed event was dismissed.",
+	auditPhrase: "dismissed the failed event",
+	argsHelp: "a subscriber ID and a failed event's ID or group; " +
+		"a parked event can't be dismissed, so retry or discard it instead",
 	groupAction: dismissGroupName,
 
 	kind:    kindEvent,
@@ -24,13 +24,14 @@ var dismissAction = action{
 }
 
 var dismissGroupAction = action{
-	Question:    "Take these events off the list?",
-	Consequence: "Only their errors are deleted. Events that fail from now on stay on the list.",
-	Button:      "Take them off the list",
+	Question: "Dismiss these failed events?",
+	Consequence: "This only removes the events from the list of failures. " +
+		"Events that fail from now on will still be listed.",
+	Button: "Dismiss events",
 
-	successText: "Taken off the list: %s.",
-	auditPhrase: "took the event off the list with its group",
-	argsHelp:    "a subscriber ID and a group of failed events",
+	successText: "Dismissed %s.",
+	auditPhrase: "dismissed the failed event as part of a group",
+	argsHelp:    "a subscriber ID and the ID of a group of failed events",
 
 	kind:    kindGroup,
 	prepare: prepareDismissGroup,
@@ -54,7 +55,7 @@ func prepareDismiss(ctx context.Context, store Store, c *change) error {
 
 	if c.Failure.IsOverflow() {
 		c.Question = "Have you checked the dead-letter queue?"
-		c.Consequence = "This note is the page's only trace of the dropped events."
+		c.Consequence = "Once you dismiss this warning, nothing here will show that these events failed."
 	}
 	return nil
 }

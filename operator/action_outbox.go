@@ -9,15 +9,15 @@ import (
 
 var discardOutboxAction = action{
 	Question: "Discard this message?",
-	Consequence: "It is deleted, and the messages behind it go on without it. " +
-		"If an instance is sending it at this moment, it may still arrive. You cannot undo this. " +
-		"To keep a copy, first run the command outbox with --json.",
-	Button:        "Discard it",
+	Consequence: "The message will be deleted so that the ones behind it can go out. " +
+		"If an instance is sending it right now, it may still be delivered. " +
+		`This can't be undone, so to keep a copy, run "idempotency outbox --json" first.`,
+	Button:        "Discard message",
 	IsDestructive: true,
 
 	successText: "The message was discarded.",
 	auditPhrase: "discarded the message from the outbox",
-	argsHelp:    "the name of an outbox and the number of a message in it, or --topic and a topic",
+	argsHelp:    "an outbox name, followed by either a message number or --topic TOPIC",
 
 	kind:    kindOutbox,
 	prepare: prepareDiscardOutbox,

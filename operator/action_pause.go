@@ -18,13 +18,13 @@ import (
 
 var pauseAction = action{
 	Question: "Pause this handler?",
-	Consequence: "Each instance with the option WithPause stops it within seconds, " +
-		"and keeps it stopped through restarts. Running events finish, and the outbox goes on. " +
-		"Other events wait, so resume the handler before the broker deletes them.",
-	Button: "Pause it",
+	Consequence: "Every instance that uses WithPause will stop this handler within a few seconds, " +
+		"and keep it stopped across restarts. Events in progress will finish, and the outbox will keep publishing. " +
+		"Other events will wait at the broker, so resume the handler before they expire.",
+	Button: "Pause handler",
 
-	successText: "The pause is stored. Instances with WithPause obey it within seconds.",
-	auditPhrase: "set a pause",
+	successText: "The pause is stored. Instances that use WithPause will stop the handler within a few seconds.",
+	auditPhrase: "paused processing",
 	argsHelp:    "a subscriber ID",
 	undo: &undoHint{
 		notice:  "The pause is stored, but it only affects a handler with exactly this subscriber ID.",
@@ -39,13 +39,14 @@ var pauseAction = action{
 
 var resumeAction = action{
 	Question: "Resume this handler?",
-	Consequence: "All instances start it within seconds. " +
-		"If somebody is repairing its data, let them finish first, including any rewind that they need.",
-	Button: "Resume it",
+	Consequence: "Every instance will start this handler within a few seconds. " +
+		"If someone paused it to fix its data, wait until they've finished, " +
+		"including rewinding the broker if they need to.",
+	Button: "Resume handler",
 
-	successText: "The handler with exactly this subscriber ID is resumed. " +
-		"Running instances start it within seconds.",
-	auditPhrase: "ended the pause",
+	successText: "The handler with this exact subscriber ID was resumed. " +
+		"Running instances will start it within a few seconds.",
+	auditPhrase: "resumed processing",
 	argsHelp:    "the subscriber ID of a paused handler",
 
 	kind:    kindHandler,
@@ -57,7 +58,7 @@ func preparePause(ctx context.Context, store Store, c *change) error {
 	// A pause is stored under prefixed subscriber IDs, so there must be room for the longer prefix.
 	maxLength := limits.MaxSubscriberIDLength - len(pause.RunningPrefix)
 	if err := event.CheckID(c.Owner, maxLength); err != nil {
-		return fmt.Errorf("%w: a pause cannot be stored for this subscriber ID, because %w", errRefused, err)
+		return fmt.Errorf("%w: this subscriber ID can't be paused, because %w", errRefused, err)
 	}
 
 	c.isHandler = true
@@ -99,7 +100,7 @@ func prepareResume(ctx context.Context, store Store, c *change) error {
 	if isPaused {
 		c.Caution = pauseHistory(ctx, store, c.Owner, pausedAt)
 	} else if statsErr == nil {
-		c.Caution = "This handler is not paused, so it may have been running."
+		c.Caution = "This handler isn't paused, so it may already be processing events."
 	}
 	return nil
 }

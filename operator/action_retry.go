@@ -8,11 +8,12 @@ import (
 )
 
 var retryAction = action{
-	Question:    "Retry this event now?",
-	Consequence: "A running instance passes it to the handler. If it succeeds, the events behind it follow.",
-	Button:      "Retry it",
+	Question: "Retry this event now?",
+	Consequence: "A running instance will retry this event. " +
+		"If it succeeds, any events waiting behind it will be processed next.",
+	Button: "Retry event",
 
-	successText: "The retry was requested.",
+	successText: "A retry was requested.",
 	auditPhrase: "retried the event",
 	argsHelp:    parkedOrGroupArgs,
 	groupAction: retryGroupName,
@@ -23,12 +24,13 @@ var retryAction = action{
 }
 
 var retryGroupAction = action{
-	Question:    "Retry these events now?",
-	Consequence: "A running instance passes them to the handler. If they succeed, the events behind them follow.",
-	Button:      "Retry them",
+	Question: "Retry these events now?",
+	Consequence: "A running instance will retry these events. " +
+		"If they succeed, any events waiting behind them will be processed next.",
+	Button: "Retry events",
 
 	successText: "A retry was requested for %s.",
-	auditPhrase: "retried the event with its group",
+	auditPhrase: "retried the event as part of a group",
 	argsHelp:    parkedGroupArgs,
 
 	kind:    kindGroup,
@@ -37,15 +39,14 @@ var retryGroupAction = action{
 }
 
 var retryAllAction = action{
-	Question: "Retry all parked events of this subscriber now?",
-	Consequence: "A running instance passes them to the handler. Events with the same ordering key stay in order. " +
-		"If the handler committed only a part of its work for an event, that event is left out, " +
-		"because you must repair it first.",
+	Question: "Retry all of this handler's parked events now?",
+	Consequence: "A running instance will retry these events, keeping those with the same ordering key in order. " +
+		"Any event whose handler committed only part of its work is left out, because you need to fix its data first.",
 	Button: "Retry all",
 
 	successText: "A retry was requested for %s.",
-	auditPhrase: "retried the event with all others",
-	argsHelp:    "a subscriber ID that has parked events; if status lists none for yours, no retry is needed",
+	auditPhrase: "retried the event along with all other parked events",
+	argsHelp:    "the subscriber ID of a handler with parked events; if there are none, there's nothing to retry",
 
 	kind:    kindAllParked,
 	prepare: prepareRetryAll,
@@ -58,8 +59,8 @@ func prepareRetry(ctx context.Context, store Store, c *change) error {
 	}
 
 	if !c.Parked.MayRetry() {
-		return fmt.Errorf("%w: the event waits behind an earlier one with the same ordering key; "+
-			"fix and retry that one", errRefused)
+		return fmt.Errorf("%w: this event is waiting behind an earlier event with the same ordering key; "+
+			"fix and retry the earlier event first", errRefused)
 	}
 	return nil
 }
@@ -108,8 +109,8 @@ func applyRetryAll(ctx context.Context, store Store, c *change) (bool, error) {
 		return changed, err
 	}
 	if !changed {
-		return false, fmt.Errorf("%w: no event is left, except half-committed ones; "+
-			"repair and retry those one by one", errRefused)
+		return false, fmt.Errorf("%w: the handler committed part of its work for every remaining event; "+
+			"fix each event's data, then retry them one at a time", errRefused)
 	}
 	return true, nil
 }

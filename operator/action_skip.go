@@ -31,17 +31,18 @@ const (
 // claim locked, so the skip waits until the user restarts that instance.
 var skipAction = action{
 	Question: "Skip this event?",
-	Consequence: "The event then has no effect in this handler, " +
-		"unless you choose Process again (the command forget) and it is sent again. " +
-		"A call that the handler has already made is not undone.",
+	Consequence: "This handler won't process the event, " +
+		"but any external calls that it has already made won't be undone. " +
+		`To process the event later, choose Process again (or run "idempotency forget") and resend it.`,
 	Button:        "Skip it",
 	IsDestructive: true,
 
-	successText: "The event is skipped. Its deliveries are acked without running the handler.",
+	successText: "The event is skipped. Future deliveries will be acked without running the handler.",
 	auditPhrase: "skipped the event",
-	argsHelp:    "a subscriber ID and a whole event ID",
+	argsHelp:    "a subscriber ID and a full event ID",
 	undo: &undoHint{
-		notice:  "The skip is stored, but it only takes effect if the subscriber ID and the event ID match exactly.",
+		notice: "The skip was saved, but it only takes effect if both the subscriber ID " +
+			"and the event ID match exactly.",
 		command: forgetName,
 		button:  "Process again",
 	},
@@ -63,7 +64,8 @@ func prepareSkip(ctx context.Context, store Store, c *change) error {
 	// only one. The query only decides on a caution, so its error is ignored.
 	otherClaims, err := store.Find(ctx, c.ID)
 	if err == nil && len(otherClaims) == 0 {
-		c.Caution = "No other handler has processed this event ID. Check that it is the whole ID from the log."
+		c.Caution = "No other handler has processed an event with this ID. " +
+			"Make sure that you copied the full ID from the log."
 	}
 
 	c.mayBeMistyped = hasStrayWhitespace(c.ID)
@@ -73,7 +75,8 @@ func prepareSkip(ctx context.Context, store Store, c *change) error {
 		return err
 	}
 	if c.Parked == nil {
-		c.Consequence = "Every message with this event ID is dropped, even if its content differs. " + c.Consequence
+		c.Consequence = "Every message with this event ID will be dropped, even if its content is different. " +
+			c.Consequence
 	}
 	return nil
 }
@@ -85,13 +88,15 @@ func checkSkippable(ctx context.Context, store Store, key idempotency.Key) error
 		event.CheckID(key.EventID, limits.MaxEventIDLength),
 	)
 	if err != nil {
-		return fmt.Errorf("%w: an ID is not valid, because %w; copy both IDs from the log", errRefused, err)
+		return fmt.Errorf("%w: the subscriber ID or event ID is invalid, because %w; copy both IDs from the log",
+			errRefused, err)
 	}
 
 	// A claim is reason enough to refuse, so the error matters only if none was found.
 	record, err := store.Lookup(ctx, key)
 	if record != nil {
-		return fmt.Errorf("%w: %s, so redeliveries are skipped already", errRefused, claimReason(record, "the handler"))
+		return fmt.Errorf("%w: %s, so redeliveries are already being skipped",
+			errRefused, claimReason(record, "the handler"))
 	}
 	return err
 }
@@ -102,19 +107,21 @@ func checkSkippable(ctx context.Context, store Store, key idempotency.Key) error
 func prepareSkipOfParked(ctx context.Context, store Store, c *change) error {
 	events, err := listParkedUnder(ctx, store, c.claimKey())
 	if isParkingForbidden(err) {
-		c.Caution += " This database user cannot see parked events. A skip also drops all that have this event ID."
+		c.Caution += " This database user can't see parked events, " +
+			"and skipping will also drop any that have this event ID."
 		return nil
 	}
 	if len(events) > 1 {
-		return fmt.Errorf("%w: %d parked messages have this event ID, and a skip would drop them all; "+
-			"use discard-parked with one of these:%s", errRefused, len(events), numberedChoices(events))
+		return fmt.Errorf("%w: %d parked messages have this event ID, and skipping would drop them all; "+
+			"to remove just one, pass its number to discard-parked:%s",
+			errRefused, len(events), numberedChoices(events))
 	}
 	if len(events) == 0 {
 		return ignoreUnsupported(err)
 	}
 
 	c.Parked = &events[0]
-	c.Caution = "This event is parked. A skip deletes its message, as a discard does."
+	c.Caution = "This event is parked, so skipping it will delete its message, just as discarding it would."
 
 	// The parked event proves that both IDs are real.
 	c.mayBeMistyped = false
@@ -159,8 +166,8 @@ func applySkip(ctx context.Context, store Store, c *change) (bool, error) {
 
 		hasTimeLeft := wait.Sleep(ctx, skipRetryDelay)
 		if !hasTimeLeft {
-			return false, fmt.Errorf("%w: a handler still holds the event; "+
-				"stop its instance, skip the event, and then start the instance", errRefused)
+			return false, fmt.Errorf("%w: a running handler still has this event locked; "+
+				"stop that instance, skip the event, and then start the instance again", errRefused)
 		}
 	}
 }
@@ -211,15 +218,14 @@ func explainLostSkip(ctx context.Context, store Store, key idempotency.Key) erro
 
 	switch {
 	case parking.IsDiscarded(record):
-		return fmt.Errorf("%w: somebody else has skipped or discarded the event meanwhile", errRefused)
+		return fmt.Errorf("%w: someone else has just skipped or discarded this event", errRefused)
 	case record != nil:
-		return fmt.Errorf("%w: the handler committed first, "+
-			"so the event is processed and has had its effect", errRefused)
+		return fmt.Errorf("%w: the handler finished processing the event before it could be skipped", errRefused)
 	case err != nil:
 		return err
 	default:
-		return fmt.Errorf("%w: a message with this event ID was parked or removed meanwhile; "+
-			"look the event up, and decide again", errRefused)
+		return fmt.Errorf("%w: a message with this event ID has just been parked or removed; "+
+			"look up the event before you try again", errRefused)
 	}
 }
 

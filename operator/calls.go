@@ -35,11 +35,11 @@ func newCall(record idempotency.CallRecord) call {
 func (c call) State() string {
 	switch {
 	case c.Answer != nil:
-		return "This call has an answer. The handler gets it instead of making the call again."
+		return "This call has a saved response, which the handler will reuse instead of making the call again."
 	case c.IsUnderWay:
-		return "A consumer may be making this call at the moment."
+		return "This call may still be in progress."
 	default:
-		return "No answer came, so this call may have been executed."
+		return "No response was recorded, so this call may or may not have been executed."
 	}
 }
 

@@ -9,11 +9,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
-const changedRequestAdvice = "If the request changed by mistake, make the handler send the saved request again. " +
-	"If it changed on purpose, as when a fix corrects an amount, make up the difference at the other service " +
-	"and update the saved request, as " +
-	"https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/replay.md describes. " +
-	"Use a new operation key only for a separate operation, because a new key makes the call again."
+const changedRequestAdvice = "If the request changed by mistake, fix the handler so that it sends the saved request. " +
+	"If you changed it on purpose, for example to correct an amount, " +
+	"settle the difference with the provider and update the saved request (see " +
+	"https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/replay.md#update-the-saved-request). " +
+	"Use a new operation key only for a separate operation, because a new key will make the call again."
 
 // explainCall returns the ID of the call that an event's error names, and what to do before
 // retrying the event. Both are empty if there is no such call, since a handler's own error may read
@@ -26,7 +26,8 @@ func explainCall(ctx context.Context, store Store, errorText string) (id, advice
 
 	calls, err := findCalls(ctx, store, id)
 	if err != nil {
-		return id, "The call " + display.Line(id) + " could not be read, so look this event up again for advice."
+		return id, "Call " + display.Line(id) + " couldn't be read from the database. " +
+			"Look up this event again to see what to do."
 	}
 	if len(calls) == 0 {
 		return "", ""
@@ -47,35 +48,41 @@ func (c call) advice(errorText string) string {
 
 	switch {
 	case strings.Contains(errorText, fault.ErasedRequestText):
-		return "The saved request of the call " + id + " was erased, so no request matches it. " +
-			"If this event repeats that call and its work is done, remove the event instead of retrying it. " +
-			"If it is a separate operation, give it its own operation key, which makes a new call."
+		return "The saved request for call " + id + " was erased, so it can't be compared with this event's request. " +
+			"If this event repeats that call and its work is already done, " +
+			"discard or dismiss the event instead of retrying it. " +
+			"If it's a separate operation, give it its own operation key, which will make a new call."
 
 	case strings.Contains(errorText, fault.OtherRequestText) && isAnswered:
-		return "The call " + id + " was already made with a different request, and changing its answer won't help. " +
+		return "Call " + id + " was already made with a different request, and changing its response won't help. " +
 			"Look up the call to see the saved request. " + changedRequestAdvice
 
 	case strings.Contains(errorText, fault.OtherRequestText):
-		return "The call " + id + " was begun with a different request and has no answer, so ask the other service. " +
-			"If the call was not executed, marking it as not executed lets the new request through. " +
-			"If it was executed, enter its answer, but the requests must also match. " + changedRequestAdvice
+		return "Call " + id + " was started with a different request and has no response, " +
+			"so check the provider's records. " +
+			"If the call didn't go through, mark it as not executed to allow the new request. " +
+			"If it did, enter its response; the event will still fail until the two requests match. " +
+			changedRequestAdvice
 
 	case strings.Contains(errorText, fault.UnusedAnswerText), strings.Contains(errorText, fault.ChangingKeyText):
-		return "The handler doesn't ask for the call " + id + " each time it runs. " +
-			"Fix the handler so that every run uses the same operation key. " +
-			"Check what the other service has already done, because a new operation key makes the call again."
+		return "The handler doesn't make call " + id + " every time it runs. " +
+			"Fix the handler so that it uses the same operation key on every run. " +
+			"Also check what the provider has already done, because each new operation key makes the call again."
 
 	case isAnswered && fault.IsUncertain(errorText):
-		return "The call " + id + " has an answer now, so leave the call as it is."
+		return "Call " + id + " now has a response, so you don't need to change it."
 
 	case isAnswered:
-		return "The call " + id + " already has an answer. If the error says that the answer can't be decoded, " +
-			"fix the call's result type, or replace the answer if somebody mistyped it. " +
-			"Otherwise, leave the answer as it is, and fix the error's cause if it persists."
+		return "Call " + id + " already has a response. " +
+			"If the error says that the response can't be decoded, fix the call's result type, " +
+			"or replace the response if it was mistyped. " +
+			"Otherwise, leave the response alone, and fix the cause of the error if it persists."
 
 	case c.IsUnderWay:
-		return "Settle the call " + id + " first, if it still has no answer once its Timeout has passed."
+		return "Call " + id + " may still be in progress. " +
+			"If it has no response once its Timeout has passed, " +
+			"check with the provider and mark it as executed or not executed."
 	}
 
-	return "Settle the call " + id + " first."
+	return "Check with the provider whether call " + id + " went through, and mark it as executed or not executed."
 }

@@ -25,13 +25,15 @@ var (
 	// errStale means that the target has changed since the user looked at it.
 	errStale = parked.ErrChanged
 
-	errNothingToChange = fmt.Errorf("%w: there is nothing to change; somebody may have settled it before", errRefused)
+	errNothingToChange = fmt.Errorf("%w: that item wasn't found; someone else may have already dealt with it",
+		errRefused)
 
-	errCannotClaim = fmt.Errorf("%w: this store cannot write claims; give its wrapper the method Unwrap", errRefused)
+	errCannotClaim = fmt.Errorf("%w: this store can't write claims; "+
+		"if it wraps another store, give it an Unwrap method", errRefused)
 
 	// The CLI and the web UI match these two with [errors.Is], to show the form again or to hide
 	// the stored answer. Each begins a sentence that [change.checkConfirmation] completes.
-	errBadAnswer       = fmt.Errorf("%w, because the answer", errRefused)
+	errBadAnswer       = fmt.Errorf("%w, because the response", errRefused)
 	errAlreadyAnswered = fmt.Errorf("%w: the call already has", errRefused)
 )
 
@@ -171,7 +173,7 @@ func (c *change) checkConfirmation(confirmed confirmation) error {
 
 	replacesAnswer := c.Call != nil && c.Call.Answer != nil
 	if replacesAnswer && seen == "" {
-		return fmt.Errorf("%w the answer %s; to replace it, confirm the question",
+		return fmt.Errorf("%w the response %s; to replace it, confirm the change when prompted (--yes isn't enough)",
 			errAlreadyAnswered, display.Line(string(c.Call.Answer)))
 	}
 
@@ -180,7 +182,8 @@ func (c *change) checkConfirmation(confirmed confirmation) error {
 	}
 
 	if problem := c.AnswerProblem(); problem != "" && !confirmed.acceptsUnusualAnswer {
-		return fmt.Errorf("%w %s; correct it, or confirm the question", errBadAnswer, problem)
+		return fmt.Errorf("%w %s; fix it, or confirm the change when prompted (--yes isn't enough)",
+			errBadAnswer, problem)
 	}
 	return nil
 }

@@ -17,11 +17,12 @@ func (c *change) AnswerHint() string {
 	}
 
 	if c.Call.Example == nil {
-		return "In the code, the idempotency.Call with this name has a result type, " +
-			"whose JSON fields are those of the answer. A field with another name stays empty."
+		return "Use the JSON field names of this call's result type, " +
+			"which you'll find where the idempotency.Call is declared. " +
+			"The handler will get a zero value for any field that you misspell or leave out."
 	}
-	return "Another call with this name got the answer below. Enter the same fields. " +
-		"A field with another name stays empty."
+	return "Use the same fields as this example, which is the response to another call with the same name. " +
+		"The handler will get a zero value for any field that you misspell or leave out."
 }
 
 // HasMalformedAnswer reports whether the action needs an answer, and the user entered something
@@ -45,7 +46,7 @@ func (c *change) AnswerProblem() string {
 		if problem := encodingProblem(answer, nil); problem != "" {
 			return problem
 		}
-		return `is not JSON; enter the result of the call, for example {"id": "ch_1"}`
+		return `isn't valid JSON; enter the call's result, such as {"id": "ch_1"}`
 	}
 
 	if !c.NeedsAnswer || c.Call.Example == nil {
@@ -64,7 +65,7 @@ func fieldMismatch(answer, example []byte) string {
 
 	var parts []string
 	if len(missing) > 0 {
-		parts = append(parts, "lacks "+strings.Join(missing, ", "))
+		parts = append(parts, "is missing "+strings.Join(missing, ", "))
 	}
 	if len(extra) > 0 {
 		parts = append(parts, "has "+strings.Join(extra, ", "))
@@ -73,7 +74,7 @@ func fieldMismatch(answer, example []byte) string {
 	if len(parts) == 0 {
 		return ""
 	}
-	return strings.Join(parts, " and ") + ", unlike other answers"
+	return strings.Join(parts, " and ") + ", unlike other responses to this call"
 }
 
 // jsonFields returns the quoted names of a JSON object's fields. Nested fields look like

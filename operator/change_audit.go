@@ -13,7 +13,7 @@ import (
 // [actions].
 const forgetSinceName = "forget-since"
 
-var errNoAuditTable = errors.New("the store has no table for this record")
+var errNoAuditTable = errors.New("the store has no audit log table")
 
 // withAuthor returns a context that says who is making a change. If an audit record can't be saved,
 // the change still succeeds and the record goes to the application log.
@@ -25,8 +25,8 @@ func withAuthor(ctx context.Context, store Store, user, actionName string) conte
 	logUnsaved := func(subjects []audit.Subject, err error) {
 		for _, subject := range subjects {
 			loggerOf(store).WarnContext(ctx,
-				"idempotency: the record of a change is only in this log; "+
-					"migrate the tables, and grant access to idempotency_change",
+				"idempotency: can't write to the audit log, so the record of a change is only in this log; "+
+					"migrate the tables and grant access to idempotency_change",
 				"user", user,
 				"action", actionName,
 				"subscriber", subject.SubscriberID,

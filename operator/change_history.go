@@ -29,8 +29,8 @@ func newestChangeFirst(a, b audit.Change) int {
 // 03:04:05 UTC."
 func auditSentence(record audit.Change) string {
 	if isFinalFailure(record) {
-		return "The event failed for good in " + display.Line(record.SubscriberID) +
-			" at " + display.ExactTime(record.ChangedAt) + ": " + display.Summary(record.Position)
+		return "The event failed permanently in " + display.Line(record.SubscriberID) + " at " +
+			display.ExactTime(record.ChangedAt) + ": " + display.Summary(record.Position)
 	}
 
 	// The record may come from a later release that has more actions.
@@ -51,5 +51,5 @@ func auditSentence(record audit.Change) string {
 }
 
 func authorName(record audit.Change) string {
-	return cmp.Or(display.Line(record.User), "Somebody")
+	return cmp.Or(display.Line(record.User), "Someone")
 }

@@ -24,14 +24,39 @@ func (c *change) warnIfUnknownHandler(ctx context.Context, store Store) {
 
 	c.mayBeMistyped = true
 	if err != nil {
-		c.Caution = "The known subscriber IDs could not be read, so check the spelling of this one yourself."
+		c.Caution = "This subscriber ID couldn't be checked against the database, " +
+			"so make sure that it's spelled correctly."
 	} else {
-		c.Caution = "Caution: this subscriber ID has processed no event so far, so it is either new or mistyped. " +
-			"Check its spelling, including the prefix."
+		c.Caution = "Caution: no events have been processed under this subscriber ID, " +
+			"so it's either new or mistyped. Check the spelling, including the prefix."
 	}
 	if len(similar) > 0 {
 		c.Caution += " " + similarIDsHint(similar)
 	}
+}
+
+// suggestSubscriber returns a line to add to a failed command's output if the user seems to have
+// mistyped a subscriber ID or left out its prefix. Otherwise, it returns "".
+func suggestSubscriber(ctx context.Context, store Store, typed string) string {
+	// A suggestion is optional, so it makes do with whatever can be read.
+	stats, _ := queryWithTimeout(ctx, sectionTimeout, store.Stats)
+	similar := similarSubscribers(ctx, store, stats, typed)
+	if slices.Contains(similar, typed) {
+		return ""
+	}
+
+	// A new handler can be paused before it has processed anything.
+	for _, paused := range pausesIn(stats) {
+		id := paused.SubscriberID
+		if id != typed && isSimilar(typed, id) && !slices.Contains(similar, id) {
+			similar = append(similar, id)
+		}
+	}
+
+	if len(similar) == 0 {
+		return ""
+	}
+	return "\n" + similarIDsHint(similar)
 }
 
 func similarIDsHint(similar []string) string {
@@ -39,8 +64,8 @@ func similarIDsHint(similar []string) string {
 	for _, id := range firstPage(similar) {
 		quoted = append(quoted, strconv.Quote(id))
 	}
-	return fmt.Sprintf("It is similar to %s, but a similar ID can belong to a different handler, "+
-		"so go by the ID in your service's code or log.", strings.Join(quoted, " and "))
+	return fmt.Sprintf("Did you mean %s? A similar ID may belong to a different handler, "+
+		"so check your service's code or logs to be sure.", strings.Join(quoted, " or "))
 }
 
 // similarSubscribers returns the IDs of real handlers that equal or resemble the typed ID. It
@@ -81,6 +106,11 @@ func similarSubscribers(ctx context.Context, store Store, stats []idempotency.Su
 // isSimilar reports whether two IDs differ only in case, separators, whitespace, a prefix, a suffix
 // or one typo.
 func isSimilar(a, b string) bool {
+	// A prefix doesn't have to end with a separator.
+	if a != "" && strings.HasSuffix(b, a) {
+		return true
+	}
+
 	a = normalizeID(a)
 	b = normalizeID(b)
 

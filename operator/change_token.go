@@ -16,7 +16,8 @@ func (c *change) checkToken(token string) error {
 		return errStale
 	}
 	if !isSameGroup(token, c.Version()) {
-		return fmt.Errorf("%w: the token is not from this group or ordering key; look at it again", errRefused)
+		return fmt.Errorf("%w: this token is for a different group or ordering key; "+
+			"look up the group or event again to get the right token", errRefused)
 	}
 	return nil
 }

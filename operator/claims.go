@@ -61,7 +61,7 @@ func topicOf(record *idempotency.Record) string {
 // refers to the handler, such as "it".
 func claimReason(record *idempotency.Record, subject string) string {
 	if parking.IsDiscarded(record) {
-		return "somebody " + claimOutcome(record.Topic) + " the event " + display.Ago(record.ClaimedAt)
+		return "someone " + claimOutcome(record.Topic) + " the event " + display.Ago(record.ClaimedAt)
 	}
 	return subject + " processed the event " + display.Ago(record.ClaimedAt)
 }

@@ -11,7 +11,8 @@ import (
 
 // Run executes the CLI command in args and writes the result to out. Use it to embed the
 // idempotency CLI in your service as a subcommand. It offers the same views and actions as
-// [Handler]. Pass --help to list all the commands, which include:
+// [Handler]. Pass --help to list all the commands, or add it to a command to see that command's
+// description. The commands include:
 //
 //	status
 //	event order-placed/O-104
@@ -32,14 +33,16 @@ import (
 func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.Writer) error {
 	flags, words, err := parseArgs(args)
 	if errors.Is(err, flag.ErrHelp) {
-		_, err := io.WriteString(out, helpText)
-		return err
+		return printHelp(out, words)
 	}
 	if err != nil {
 		return err
 	}
 	if len(words) == 0 {
-		return errUsage
+		return errNoCommand
+	}
+	if words[0] == helpName {
+		return runHelp(out, words[1:])
 	}
 
 	c := &cli{printer: printer{out: out}, store: store, in: in, flags: flags}
@@ -120,7 +123,7 @@ func (c *cli) dispatchChange(ctx context.Context, command string, args []string)
 		return c.runDiscardTopic(ctx, req.Owner)
 	}
 	if !isAction || len(args) != argCount(command, act) {
-		return errUsage
+		return usageError(command)
 	}
 
 	switch command {

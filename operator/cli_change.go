@@ -49,7 +49,7 @@ func (c *cli) confirmAndExecute(ctx context.Context, typed changeRequest, prepar
 	if !isConfirmed {
 		// This error gives no advice, because only the user knows whether yes would have been
 		// right.
-		return fmt.Errorf("%w, because you did not answer yes", errRefused)
+		return fmt.Errorf("%w, because you didn't type yes", errRefused)
 	}
 
 	current, err := c.reload(ctx, prepared)
@@ -75,7 +75,7 @@ func (c *cli) printQuestion(typed changeRequest, prepared *change) {
 	c.printChange(c.printable(prepared))
 
 	if problem := prepared.AnswerProblem(); problem != "" {
-		fmt.Fprintf(c.out, "Caution: your answer %s.\n", problem)
+		fmt.Fprintf(c.out, "Caution: your response %s.\n", problem)
 	}
 }
 
@@ -133,7 +133,8 @@ func (c *cli) execute(ctx context.Context, prepared *change, confirmed confirmat
 
 	// This error quotes the stored answer, which has to stay hidden.
 	if c.flags.noPayloads && errors.Is(err, errAlreadyAnswered) {
-		return fmt.Errorf("%w an answer; to replace it, confirm the question", errAlreadyAnswered)
+		return fmt.Errorf("%w a response; to replace it, confirm the change when prompted (--yes isn't enough)",
+			errAlreadyAnswered)
 	}
 	return err
 }
@@ -145,10 +146,10 @@ func (c *cli) scheduleRestartHint() (cancel func()) {
 	timer := time.AfterFunc(restartHintDelay, func() {
 		defer close(printed)
 
-		fmt.Fprintf(c.out, "A handler seems to hold the event. If it hangs, restart its instance now. "+
-			"The skip waits for up to %s.\n"+
-			"If it goes on waiting after the restart, a new handler was faster. "+
-			"Then keep the instances stopped until the skip has ended.\n",
+		fmt.Fprintf(c.out, "A running handler seems to have this event locked. "+
+			"If the handler is hung, restart its instance now; this command will wait for up to %s.\n"+
+			"If it's still waiting after the restart, another handler got to the event first, "+
+			"so keep all instances stopped until this command finishes.\n",
 			display.Plural(int(cliSkipTimeout.Minutes()), "minute"))
 	})
 

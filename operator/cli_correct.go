@@ -37,15 +37,16 @@ func (c *cli) runCorrect(ctx context.Context, req changeRequest, path string) er
 func (c *cli) readPayloadFile(path string) ([]byte, error) {
 	if path == stdinPath {
 		if !c.flags.yes || c.in == nil {
-			return nil, fmt.Errorf("%w: the standard input cannot bring both the payload and your answer; "+
-				"name a file, so that you see the difference first", errRefused)
+			return nil, fmt.Errorf("%w: standard input can't be used for both the payload "+
+				"and the confirmation prompt; pass a file instead, so that you can review the changes first",
+				errRefused)
 		}
 		return readUpToLimit(c.in)
 	}
 
 	file, err := os.Open(path) //nolint:gosec // Users may name any file.
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w; name a file with the new payload", errRefused, err)
+		return nil, fmt.Errorf("%w: %w; pass the path of a file that contains the new payload", errRefused, err)
 	}
 	defer func() { _ = file.Close() }() // The file is only read, so closing it can't lose data.
 

@@ -15,11 +15,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
-const discardTopicConsequence = "They are deleted, and the messages behind them go on without them. " +
-	"Messages that are published from now on stay. " +
-	"If an instance is sending one at this moment, it may still arrive. You cannot undo this."
+const discardTopicConsequence = "These messages will be deleted so that the ones behind them can go out. " +
+	"Messages that are published from now on aren't affected. " +
+	"A message that an instance is sending right now may still be delivered. This can't be undone."
 
-var errMisplacedTopic = fmt.Errorf("%w; --topic and --save work only in this command: "+
+var errMisplacedTopic = fmt.Errorf("%w; --topic and --save can only be used like this: "+
 	"discard-outbox OUTBOX --topic TOPIC [--save FILE]", errRefused)
 
 // topicDiscard is one use of discard-outbox --topic. It isn't one of the [actions], because it can
@@ -52,7 +52,7 @@ func (c *cli) runDiscardTopic(ctx context.Context, outboxName string) error {
 	}
 
 	if !c.confirmDiscardTopic(ctx, d) {
-		return fmt.Errorf("%w, because you did not answer yes", errRefused)
+		return fmt.Errorf("%w, because you didn't type yes", errRefused)
 	}
 	return c.executeDiscardTopic(ctx, d)
 }
@@ -76,7 +76,8 @@ func (d *topicDiscard) selectMessages(ctx context.Context, visit func(outboxes.M
 			continue
 		}
 		if selection.Waiting+selection.Delayed == 0 {
-			return fmt.Errorf("%w: the outbox has no messages for the topic %q; check your spelling with status",
+			return fmt.Errorf("%w: the outbox has no messages for the topic %q; "+
+				`run "idempotency status" to check the spelling`,
 				errRefused, d.topic)
 		}
 
@@ -88,7 +89,8 @@ func (d *topicDiscard) selectMessages(ctx context.Context, visit func(outboxes.M
 	if shardsErr != nil {
 		return shardsErr
 	}
-	return fmt.Errorf("%w: there is no outbox named %q; copy its name from status", errRefused, d.outbox)
+	return fmt.Errorf(`%w: there is no outbox named %q; run "idempotency status" to list the outboxes`,
+		errRefused, d.outbox)
 }
 
 // selectAndSave writes the selected messages to a new file, and leaves no file if it fails. It never
@@ -96,7 +98,7 @@ func (d *topicDiscard) selectMessages(ctx context.Context, visit func(outboxes.M
 func (d *topicDiscard) selectAndSave(ctx context.Context, path string) error {
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) //nolint:gosec // The user names the file.
 	if err != nil {
-		return fmt.Errorf("%w: %w; give --save the name of a new file", errRefused, err)
+		return fmt.Errorf("%w: %w; --save needs the path of a file that doesn't exist yet", errRefused, err)
 	}
 
 	buffer := bufio.NewWriter(file)
@@ -130,7 +132,7 @@ func (c *cli) confirmDiscardTopic(ctx context.Context, d *topicDiscard) bool {
 	if d.selection.HasDelayedTable {
 		c.printField("delayed", display.Plural(d.selection.Delayed, "message"))
 	} else {
-		c.printField("delayed", "no table of delayed messages is visible to this database user")
+		c.printField("delayed", "none found (the delayed table doesn't exist, or this database user can't see it)")
 	}
 	if c.flags.savePath != "" {
 		c.printLineField("saved", c.flags.savePath)
@@ -159,21 +161,23 @@ func (c *cli) executeDiscardTopic(ctx context.Context, d *topicDiscard) error {
 
 	req := changeRequest{ActionName: discardOutboxName, Owner: d.outbox}
 	logChange(ctx, c.store, userName, req, err, "topic", d.topic, "messages", selection.Discarded)
-	fmt.Fprintf(c.out, "Discarded: %s.\n", display.Plural(selection.Discarded, "message"))
+	fmt.Fprintf(c.out, "Discarded %s.\n", display.Plural(selection.Discarded, "message"))
 
 	if err != nil && c.flags.savePath != "" {
-		return fmt.Errorf("%w; to finish, keep the saved file and run the command again with a new one", err)
+		return fmt.Errorf("%w; to finish, keep the saved file and run the command again with a different file name",
+			err)
 	}
 	if err != nil {
 		return fmt.Errorf("%w; to finish, run the command again", err)
 	}
 
 	if gone := selection.Waiting + selection.Delayed - selection.Discarded; gone > 0 {
-		fmt.Fprintf(c.out, "Published or removed in the meantime: %s.\n", display.Plural(gone, "message"))
+		fmt.Fprintf(c.out, "Skipped %s that had already been published or removed.\n", display.Plural(gone, "message"))
 	}
 	if selection.Newer > 0 {
-		fmt.Fprintf(c.out, "Kept: %s that arrived after the count. "+
-			"Stop publishing to the topic, and then run the command again.\n", display.Plural(selection.Newer, "message"))
+		fmt.Fprintf(c.out, "Kept %s that arrived after the command started. "+
+			"To discard everything, stop publishing to the topic and run the command again.\n",
+			display.Plural(selection.Newer, "message"))
 	}
 	return nil
 }

@@ -40,9 +40,9 @@ func (c *cli) runExport(ctx context.Context, nameOrID, groupID string) error {
 	err := e.writeEvents(ctx)
 	if err != nil && !e.isCompleteDespite(err) {
 		if isParkingForbidden(err) {
-			return fmt.Errorf("the list is incomplete: %w", err)
+			return fmt.Errorf("the export is incomplete: %w", err)
 		}
-		return fmt.Errorf("the list is incomplete; run the command again: %w", err)
+		return fmt.Errorf("the export is incomplete, so run the command again: %w", err)
 	}
 
 	if err := e.array.close(); err != nil {

@@ -25,7 +25,8 @@ type cliFlags struct {
 }
 
 // parseArgs separates the flags from the command and its arguments. Flags may appear anywhere
-// before "--".
+// before "--". If the error is [flag.ErrHelp], the words are returned too, since they may name a
+// command.
 func parseArgs(args []string) (cliFlags, []string, error) {
 	var flags cliFlags
 	set := newFlagSet(&flags)
@@ -34,12 +35,16 @@ func parseArgs(args []string) (cliFlags, []string, error) {
 	// word.
 	var words []string
 	for {
-		if err := set.Parse(args); err != nil {
+		err := set.Parse(args)
+		if errors.Is(err, flag.ErrHelp) {
+			return cliFlags{}, append(words, set.Args()...), err
+		}
+		if err != nil {
 			// In an unquoted time, an offset such as -0700 looks like a flag.
 			if flags.hasSince {
 				err = fmt.Errorf("%w; %s", err, quoteTimeHint)
 			}
-			return cliFlags{}, nil, fmt.Errorf("%w; the commands are:\n%s", err, helpText)
+			return cliFlags{}, nil, fmt.Errorf("%w; pass --help to list the flags", err)
 		}
 
 		rest := set.Args()
@@ -94,13 +99,13 @@ func setOnce(target *string) func(value string) error {
 func (f cliFlags) checkToken(act action) error {
 	acceptsToken := f.yes && act.usesToken()
 	if f.token != "" && !acceptsToken {
-		return fmt.Errorf("%w; use --token only for a group or an ordering key, and with --yes", errRefused)
+		return fmt.Errorf("%w; --token only works with --yes, on a group of events or with discard-key", errRefused)
 	}
 
 	// For a group, an empty token is documented to select all the current members.
 	isEmpty := f.hasToken && f.token == ""
 	if isEmpty && act.kind == kindKey {
-		return fmt.Errorf("%w; the token is empty, so get one from the command parked", errRefused)
+		return fmt.Errorf(`%w; the token is empty, so run "idempotency parked ID" to get one`, errRefused)
 	}
 	return nil
 }

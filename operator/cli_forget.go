@@ -9,14 +9,15 @@ import (
 )
 
 const (
-	forgetSinceConsequence = "Their claims are deleted, " +
-		"so the handler runs once more for each event that the broker delivers again. " +
-		"What it wrote the first time stays, and no list of these events is left. " +
-		"Discarded and skipped events keep their claims, and calls keep their answers."
+	forgetSinceConsequence = "Their claims will be deleted, so the handler will run again for each event " +
+		"that the broker redelivers. " +
+		"The handler's earlier writes won't be undone, and you won't be able to list these events afterward. " +
+		"Discarded and skipped events keep their claims, and external calls keep their saved responses."
 
 	// undoNewWritesHint ends every error after which the handler may process more events. If their
 	// claims are later deleted without their writes being undone, those events are applied twice.
-	undoNewWritesHint = "If you have already undone its writes, undo any newer ones before you repeat the command"
+	undoNewWritesHint = "If you've already undone the handler's writes, " +
+		"undo any newer ones too before you run this command again"
 )
 
 // runForgetSince deletes a paused handler's claims from the --since time onward, so that those
@@ -58,7 +59,8 @@ func (c *cli) confirmForget(ctx context.Context, claims *claimRange) error {
 		display.Line(claims.subscriberID), display.Plural(total, "event"), display.ExactTime(claims.since))
 	if total == 0 {
 		fmt.Fprintln(c.out,
-			"Caution: unless you have forgotten these events before, check the subscriber ID and the time.")
+			"Caution: there are no claims to delete. "+
+				"Unless you've already deleted them, check the subscriber ID and the time.")
 	}
 	if counts.kept > 0 {
 		if err := c.showKeptEvents(ctx, claims, counts.kept); err != nil {
@@ -83,7 +85,8 @@ func (c *cli) confirmForget(ctx context.Context, claims *claimRange) error {
 
 // showKeptEvents lists the events that keep their claims, and so won't run again.
 func (c *cli) showKeptEvents(ctx context.Context, claims *claimRange, kept int64) error {
-	fmt.Fprintf(c.out, "Caution: %s will not run again, because their returned messages are not yet published:\n",
+	fmt.Fprintf(c.out, "Caution: %s won't be processed again, "+
+		"because the messages that the handler returned haven't been published yet:\n",
 		display.Plural(kept, "event"))
 
 	const anyAge = 0
@@ -105,7 +108,7 @@ func (c *cli) executeForget(ctx context.Context, claims *claimRange) error {
 
 	// The deletion can fail partway through, and the claims deleted until then stay deleted.
 	if err == nil || result.deleted > 0 {
-		fmt.Fprintf(c.out, "Deleted: %s. An event without a claim runs again only if the broker delivers it again.\n",
+		fmt.Fprintf(c.out, "Deleted %s. The events will be processed again only if the broker redelivers them.\n",
 			display.Plural(result.deleted, "claim"))
 	}
 
@@ -113,15 +116,16 @@ func (c *cli) executeForget(ctx context.Context, claims *claimRange) error {
 		return err
 	}
 	if err != nil {
-		return fmt.Errorf("%w; the handler must be paused until this command has succeeded. %s", err, undoNewWritesHint)
+		return fmt.Errorf("%w; keep the handler paused until this command succeeds. %s", err, undoNewWritesHint)
 	}
 
 	// The user has undone these events' writes too, but a replay would skip them. A script must not
 	// carry on.
 	if result.kept > 0 {
-		return fmt.Errorf("returned messages that are not yet published keep %s; "+
-			"if you have undone those events, forget each by its event ID before you resume the handler. "+
-			"That deletes their messages, so leave out an event that the replay does not bring back",
+		return fmt.Errorf("kept %s for events whose returned messages haven't been published yet. "+
+			`If you've undone those events, run "idempotency forget" with each event ID `+
+			"before you resume the handler. "+
+			"That also deletes the event's messages, so only do it for events that the replay will redeliver",
 			display.Plural(result.kept, "claim"))
 	}
 	return nil

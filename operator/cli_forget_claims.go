@@ -43,8 +43,8 @@ func newClaimRange(ctx context.Context, store Store, subscriberID string, since 
 		return nil, err
 	}
 	if len(databases) == 0 {
-		return nil, fmt.Errorf("%w: this store does not lead to the library's tables; "+
-			"if it wraps another, add the method Unwrap", errRefused)
+		return nil, fmt.Errorf("%w: this store doesn't give access to the library's tables; "+
+			"if it wraps another store, give it an Unwrap method", errRefused)
 	}
 
 	return &claimRange{store: store, databases: databases, subscriberID: subscriberID, since: since}, nil
@@ -84,7 +84,7 @@ func (r *claimRange) forget(ctx context.Context) (forgetResult, error) {
 	result.kept = remaining.kept
 
 	if remaining.deletable > 0 {
-		return result, errors.New("some claims were locked, or are new")
+		return result, errors.New("some claims weren't deleted, because they were locked or had only just been created")
 	}
 	return result, nil
 }
@@ -98,11 +98,12 @@ func (r *claimRange) checkSafeToForget(ctx context.Context) (*pausedHandler, err
 		return nil, err
 	}
 	if paused == nil {
-		return nil, fmt.Errorf("%w: the handler is not paused, so new events could overtake the forgotten ones; "+
-			"run pause %q first, even if the service is stopped. %s", errRefused, r.subscriberID, undoNewWritesHint)
+		return nil, fmt.Errorf("%w: the handler isn't paused, so new events could be processed "+
+			"ahead of the replayed ones; run pause %q first, even if the service is stopped. %s.%s",
+			errRefused, r.subscriberID, undoNewWritesHint, suggestSubscriber(ctx, r.store, r.subscriberID))
 	}
 	if !paused.hasStopped() {
-		return nil, fmt.Errorf("%w: the handler %s Wait until it stops. %s",
+		return nil, fmt.Errorf("%w: the handler %s Wait until the handler has stopped. %s",
 			errRefused, paused.State(), undoNewWritesHint)
 	}
 
@@ -116,12 +117,15 @@ func (r *claimRange) checkNothingParked(ctx context.Context) error {
 	return withParking(r.store, func(table *parking.Table) error {
 		events, err := table.List(ctx, parking.Query{SubscriberID: r.subscriberID, Limit: 1})
 		if len(events) > 0 {
-			return fmt.Errorf("%w: the handler has parked events, which would overtake the forgotten ones; "+
-				"if you have undone its writes, put them back first. Then resume it, "+
-				"repair each event as the command parked advises, and begin again with the pause", errRefused)
+			return fmt.Errorf("%w: the handler has parked events, "+
+				"which would be processed ahead of the replayed ones. "+
+				"If you've already undone the handler's writes, restore them first. "+
+				`Then resume the handler, resolve each parked event (see "idempotency parked ID"), `+
+				"and start over by pausing it again", errRefused)
 		}
 		if errors.Is(err, parked.ErrNoAccess) {
-			return fmt.Errorf("%w: this database user cannot see parked events; use that of the service", errRefused)
+			return fmt.Errorf("%w: this database user can't see parked events; "+
+				"connect as the same user as your service", errRefused)
 		}
 		return err
 	})

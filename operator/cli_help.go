@@ -2,6 +2,8 @@ package operator
 
 import (
 	"errors"
+	"fmt"
+	"io"
 	"strings"
 )
 
@@ -73,7 +75,44 @@ const helpText = helpLegend + `  Inspect:
   --exact                         make "correct" use FILE as is, without checking its encoding or line endings
   --no-payloads                   hide message payloads, metadata, and call requests and responses
   --                              stop parsing flags, so you can pass an ID that starts with a dash
+
+  Add --help to any command for details and an example.
 `
 
-var errUsage = errors.New("unknown command or wrong number of arguments; the commands are:\n" +
-	strings.TrimSuffix(helpText, "\n"))
+const helpName = "help"
+
+var errNoCommand = errors.New("no command was given; the commands are:\n" + strings.TrimSuffix(helpText, "\n"))
+
+// runHelp runs the help command, which takes the name of another command as an optional argument.
+func runHelp(out io.Writer, args []string) error {
+	if len(args) > 0 && !isCommand(args[0]) {
+		return usageError(args[0])
+	}
+	return printHelp(out, args)
+}
+
+// printHelp describes the command that words start with, or lists all the commands if there isn't
+// one.
+func printHelp(out io.Writer, words []string) error {
+	text := helpText
+	if command := argAt(words, 0); isCommand(command) {
+		text = commandHelps[command].text()
+	}
+
+	_, err := io.WriteString(out, text)
+	return err
+}
+
+func isCommand(name string) bool {
+	_, exists := commandHelps[name]
+	return exists
+}
+
+// usageError reports an unknown command, or a known one with the wrong number of arguments.
+func usageError(command string) error {
+	if !isCommand(command) {
+		return fmt.Errorf("unknown command %q; pass --help to list the commands", command)
+	}
+	return fmt.Errorf("wrong number of arguments for %s; pass --help for details and an example\n%s",
+		command, commandHelps[command].usageLines())
+}

@@ -40,8 +40,13 @@ func (c *cli) resolveChange(ctx context.Context, req changeRequest) (*change, er
 		}
 	}
 
-	return nil, fmt.Errorf("%w: there is nothing to change; check your spelling with status. The command takes %s",
-		errRefused, actions[req.ActionName].argsHelp)
+	act := actions[req.ActionName]
+	var suggestion string
+	if act.ownerIsHandler() {
+		suggestion = suggestSubscriber(ctx, c.store, req.Owner)
+	}
+	return nil, fmt.Errorf(`%w: no match was found; check the IDs with "idempotency status". This command takes %s.%s`,
+		errRefused, act.argsHelp, suggestion)
 }
 
 // interpretations returns the requests that the user may have meant, the most literal one first.
@@ -108,7 +113,7 @@ func findParkedNumber(ctx context.Context, table *parking.Table, owner, id strin
 		return "", nil
 	}
 	if len(events) > 1 {
-		return "", fmt.Errorf("%w: %d parked events have this ID or number; enter one of these:%s",
+		return "", fmt.Errorf("%w: %d parked events have this ID or number; pass one of these numbers instead:%s",
 			errRefused, len(events), numberedChoices(events))
 	}
 	return strconv.FormatInt(events[0].ID, 10), nil
@@ -137,5 +142,6 @@ func checkSubscriberExists(ctx context.Context, store Store, id string) error {
 			return err
 		}
 	}
-	return fmt.Errorf("the subscriber ID %q is unknown in this database; copy the whole ID from status", id)
+	return fmt.Errorf(`subscriber ID %q wasn't found in this database; run "idempotency status" to list the IDs.%s`,
+		id, suggestSubscriber(ctx, store, id))
 }

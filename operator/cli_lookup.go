@@ -51,7 +51,7 @@ func (c *cli) showKeyTokens(ctx context.Context, table *parking.Table, events []
 			return err
 		}
 
-		fmt.Fprintf(c.out, "The command discard-key deletes number %d and the %s behind it.\n",
+		fmt.Fprintf(c.out, "To delete event number %d and the %s waiting behind it, use discard-key.\n",
 			event.ID, display.Count(queue.countBehind()))
 		c.printField("token", queue.token)
 	}
@@ -65,6 +65,9 @@ func (c *cli) runGroup(ctx context.Context, nameOrID, groupID string) error {
 	}
 
 	result := c.newFinder(maxJSONPayloadBytes).lookupGroup(ctx, nameOrID, groupID)
+	if result.NotFound() != "" {
+		result.notFoundText += suggestSubscriber(ctx, c.store, nameOrID)
+	}
 	return c.showLookup(result)
 }
 
@@ -101,9 +104,9 @@ func (c *cli) showLookup(result *lookupResult) error {
 		return errors.Join(printErr, readErr)
 	}
 
-	truncationHint := "To get others, enter a longer text."
+	truncationHint := "Use a longer search term to narrow the results."
 	if result.ParkedGroup != nil || len(result.FailedGroup) > 0 {
-		truncationHint = "To get all, use --json."
+		truncationHint = "Use --json to see them all."
 	}
 
 	c.printLookupSubject(result)

@@ -39,7 +39,7 @@ func cliNotice(done *change) string {
 	if done.needsID() {
 		ids = append(ids, done.ID)
 	}
-	return done.undo.notice + " If you made a typo, take it back with:\n  " + commandLine(done.undo.command, ids)
+	return done.undo.notice + " If you made a typo, undo it with:\n  " + commandLine(done.undo.command, ids)
 }
 
 // commandLine returns a command that passes exactly these IDs when it is pasted into bash or zsh.

@@ -35,18 +35,19 @@ func (c *cli) runPause(ctx context.Context, req changeRequest) error {
 
 	paused, err := waitUntilStopped(ctx, c.store, req.Owner)
 	if err != nil {
-		return fmt.Errorf("%w; leave its data alone, and repeat the command to wait again", err)
+		return fmt.Errorf("%w; don't change the handler's data yet, and run this command again to keep waiting", err)
 	}
 	if paused.wasEverIgnored() {
 		c.printPauseCaution(paused)
 		return nil
 	}
 
-	notice := "The handler has stopped. " +
-		"An idle instance without WithPause cannot be seen, and would go on with its next event."
+	notice := "The handler has stopped. Make sure that every instance uses WithPause, " +
+		"because an idle instance without it can't be detected and would still process its next event."
 	if paused.LastProcessed.IsZero() {
-		notice = "No handler was seen to stop, because no processed event is on record for this subscriber ID. " +
-			"Unless it is new, look it up with status."
+		notice = "Can't confirm that a handler has stopped, " +
+			"because no events have been processed under this subscriber ID. " +
+			`Unless the handler is new, run "idempotency status" to check the ID.`
 	}
 	_, err = fmt.Fprintln(c.out, notice)
 	return err
@@ -83,8 +84,8 @@ func waitUntilStopped(ctx context.Context, store Store, subscriberID string) (*p
 			return paused, nil
 		case idleSince.Sub(startedAt) > stopTimeout:
 			// The handler was still active after the timeout.
-			return nil, errors.New("the handler is paused, but has not stopped yet; " +
-				"its events still run, or the database is locked")
+			return nil, errors.New("the handler is paused but hasn't stopped yet; " +
+				"either it's still processing events or the database is locked")
 		}
 
 		// If ctx is canceled, the next poll reports it.
@@ -128,11 +129,11 @@ func pollPause(ctx context.Context, store Store, subscriberID string) (*pausedHa
 	}
 
 	if paused == nil {
-		return nil, errors.New("the handler is not paused any more, because somebody has resumed it")
+		return nil, errors.New("the handler is no longer paused, because someone has resumed it")
 	}
 	return paused, nil
 }
 
 func pollError(cause error) error {
-	return fmt.Errorf("cannot see whether the handler has stopped: %w", cause)
+	return fmt.Errorf("can't check whether the handler has stopped: %w", cause)
 }

@@ -128,7 +128,7 @@ func (p printer) printContent(content parking.Content) {
 	p.printEscapedField("corrected to", display.Payload(display.MaxPayload, content.Correction))
 
 	if content.IsCut {
-		p.printField("", "A part of the message is left out. To get more, use --json.")
+		p.printField("", "This message is truncated. Use --json to see more of it.")
 	}
 }
 
@@ -160,7 +160,7 @@ func (p printer) printClaim(heading string, record *idempotency.Record, finalFai
 	}
 
 	topic := cmp.Or(display.Line(topicOf(record)), "unknown")
-	fmt.Fprintf(p.out, "%s skips redeliveries, because %s (%s, topic %s).\n",
+	fmt.Fprintf(p.out, "%s will skip redeliveries, because %s (%s, topic %s).\n",
 		heading, reason, display.ExactTime(record.ClaimedAt), topic)
 
 	if finalFailure != nil {
@@ -179,9 +179,9 @@ func (p printer) printFailure(heading string, event failure) {
 }
 
 func (p printer) printCall(c call) {
-	p.printField("begun", display.ExactTime(c.BegunAt))
+	p.printField("started", display.ExactTime(c.BegunAt))
 	p.printField("request", string(c.Request))
-	p.printField("answer", string(c.Answer))
+	p.printField("response", string(c.Answer))
 
 	for _, event := range c.Waiting {
 		p.printEscapedField("waiting", fmt.Sprintf("%s for %s, from topic %s",
@@ -190,7 +190,7 @@ func (p printer) printCall(c call) {
 }
 
 func (p printer) printOutboxMessage(msg *outboxMessage) {
-	p.printField("stored", fmt.Sprintf("%s as number %d, with %s",
+	p.printField("stored", fmt.Sprintf("%s as number %d, %s",
 		display.ExactTime(msg.StoredAt), msg.Number, display.Plural(msg.Bytes, "byte")))
 	p.printLineField("event", msg.EventID)
 	p.printLineField("topic", msg.Topic)

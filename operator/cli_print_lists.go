@@ -19,7 +19,8 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 		fmt.Fprintln(p.out, warning)
 	}
 	for _, dropped := range l.Dropped {
-		fmt.Fprintf(p.out, "%s Then run: dismiss %q %q\n", dropped.State(), dropped.SubscriberID, dropped.EventID)
+		fmt.Fprintf(p.out, "%s Then clear this warning with: dismiss %q %q\n",
+			dropped.State(), dropped.SubscriberID, dropped.EventID)
 	}
 
 	err := p.printTables(
@@ -43,22 +44,22 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 		fmt.Fprintln(p.out, warning)
 	}
 	for _, stats := range firstPage(l.HandlersWithSeveralGroups()) {
-		fmt.Fprintf(p.out, "\nTo retry all groups of %s, use the command retry-all %q\n",
+		fmt.Fprintf(p.out, "\nTo retry all parked events for %s, run: retry-all %q\n",
 			display.Line(stats.Name), stats.Name)
 	}
 	if l.NextPage() > 0 {
-		fmt.Fprintf(p.out, "\nThese are the first %d of each. %s\n", perPage, truncationHint)
+		fmt.Fprintf(p.out, "\nOnly the first %d entries in each list are shown. %s\n", perPage, truncationHint)
 	}
 	return err
 }
 
 func (p printer) printOutboxAdvice(box outbox) {
-	advice := box.Advice()
-	if advice == nil {
+	diagnosis := box.Advice()
+	if diagnosis == nil {
 		return
 	}
 
-	fmt.Fprintf(p.out, "\n%s: %s\n", display.Line(box.Name), advice.Problem)
+	fmt.Fprintf(p.out, "\n%s: %s\n", display.Line(box.Name), diagnosis.Problem)
 	if f := box.Failure; f != nil {
 		p.printField("last error", f.Error)
 		p.printField("before that", f.EarlierError)
@@ -67,8 +68,8 @@ func (p printer) printOutboxAdvice(box outbox) {
 		p.printField("last seen", display.ExactTime(f.LastSeen)+", "+display.Ago(f.LastSeen))
 	}
 
-	p.printEscapedField("what to do", advice.Fix)
-	for _, command := range advice.Commands {
+	p.printEscapedField("what to do", diagnosis.Fix.String())
+	for _, command := range diagnosis.Commands {
 		p.printEscapedField("", command)
 	}
 }
@@ -200,17 +201,17 @@ func (p printer) printPartialMatches(matches *partialMatches) error {
 		return nil
 	}
 
-	claims := newTextTable("EVENT THAT CONTAINS THE TEXT", "SUBSCRIBER", "STATE")
+	claims := newTextTable("MATCHING EVENT", "SUBSCRIBER", "STATE")
 	for _, claim := range matches.Claims.Found {
 		state := claimOutcome(claim.Topic) + " at " + display.ExactTime(claim.ClaimedAt)
 		claims.addRow(display.Line(claim.EventID), display.Line(claim.SubscriberID), state)
 	}
 
-	calls := newTextTable("CALL THAT CONTAINS THE TEXT", "BEGUN", "STATE")
+	calls := newTextTable("MATCHING CALL", "BEGUN", "STATE")
 	for _, c := range matches.Calls.Found {
-		state := "no answer"
+		state := "no response"
 		if c.IsAnswered {
-			state = "answered"
+			state = "has a response"
 		}
 		calls.addRow(display.Line(c.String()), display.ExactTime(c.BegunAt), state)
 	}

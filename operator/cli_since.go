@@ -12,12 +12,11 @@ const (
 	// requires them.
 	exampleTime = "2026-03-01T09:30:00.000Z"
 
-	quoteTimeHint = "put a time with spaces in quotes, or use a form such as " + exampleTime
+	quoteTimeHint = "if the time contains spaces, put it in quotes or write it like " + exampleTime
 )
 
-var errMisplacedSince = fmt.Errorf("%w: --since is for all events of a handler, "+
-	"so it works only with forget and without an event ID. "+
-	"For one event, leave it out. Otherwise, %s", errRefused, quoteTimeHint)
+var errMisplacedSince = fmt.Errorf("%w: --since only works with forget, and can't be combined with an event ID. "+
+	"To forget a single event, leave out --since. Otherwise, %s", errRefused, quoteTimeHint)
 
 // timeLayouts lists the formats that users are likely to paste. "{zone}" stands for each of
 // [zoneLayouts].
@@ -85,9 +84,9 @@ func parseSince(text string) (time.Time, error) {
 		}
 	}
 
-	return time.Time{}, fmt.Errorf("%w: --since takes a past time with its zone, such as %s, and got %q. "+
-		"Z means UTC; for another zone, write its offset, which date +%%z prints, "+
-		"because a name such as CST can mean several", errRefused, exampleTime, text)
+	return time.Time{}, fmt.Errorf("%w: --since needs a time in the past with a time zone, such as %s, but got %q. "+
+		`Use Z for UTC or a numeric offset ("date +%%z" prints yours), since abbreviations like CST are ambiguous`,
+		errRefused, exampleTime, text)
 }
 
 // normalizeZone reduces the zone in text to a numeric offset where possible, and collapses

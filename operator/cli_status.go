@@ -27,9 +27,10 @@ func (c *cli) runStatus(ctx context.Context) error {
 	}
 
 	c.printStatusHeader(s, database)
-	if err := c.printLists(&s.lists, "To get more, use --json."); err != nil {
+	if err := c.printLists(&s.lists, "Use --json to see more."); err != nil {
 		return err
 	}
+	c.printQuietHandlers(s.Quiet())
 	printErr := c.printTables(subscribersTable(s.Subscribers))
 	fmt.Fprintln(c.out, "\n"+s.Limitations())
 
@@ -42,15 +43,20 @@ func (p printer) printStatusHeader(s *status, database string) {
 		fmt.Fprintln(p.out, "Database:", display.Line(database))
 	}
 	fmt.Fprintln(p.out, s.LastEvent())
+}
 
-	quiet := s.Quiet()
+func (p printer) printQuietHandlers(quiet []subscriber) {
+	if len(quiet) == 0 {
+		return
+	}
+
+	fmt.Fprintln(p.out)
 	for _, sub := range firstPage(quiet) {
 		fmt.Fprintf(p.out, "%s was busy and went quiet %s.\n",
 			display.Line(sub.SubscriberID), display.Ago(sub.LastProcessed))
 	}
-	if len(quiet) > 0 {
-		p.printField("causes", strings.Join(quietCauses(), "\n"))
-	}
+	p.printField("what to do", quietLead)
+	p.printField("", strings.Join(quietCauses(), "\n"))
 }
 
 func subscribersTable(subscribers []subscriber) *textTable {
@@ -67,5 +73,5 @@ func missingError(missing []string) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	return errors.New("not everything could be read\n  " + strings.Join(missing, "\n  "))
+	return errors.New("some data couldn't be read:\n  " + strings.Join(missing, "\n  "))
 }

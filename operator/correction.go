@@ -49,15 +49,16 @@ func (c *correction) Diff() []display.DiffLine {
 func (c *correction) validate(maxBytes int) error {
 	switch {
 	case len(c.after) == 0:
-		return fmt.Errorf("%w: the new payload is empty; enter the whole corrected payload", errRefused)
+		return fmt.Errorf("%w: the new payload is empty; enter the complete corrected payload", errRefused)
 	case len(c.after) > maxBytes:
-		return fmt.Errorf("%w: the new payload is above the limit of %d MiB; shorten it", errRefused, maxBytes/mebibyte)
+		return fmt.Errorf("%w: the new payload is larger than the limit of %d MiB", errRefused, maxBytes/mebibyte)
 	case bytes.Equal(c.after, c.before):
-		return fmt.Errorf("%w: the new payload is the same as the old one; edit it, or retry the event", errRefused)
+		return fmt.Errorf("%w: the new payload is the same as the old one; edit the payload, or just retry the event",
+			errRefused)
 	case c.isExact:
 		return nil
 	case c.editorProblem != "":
-		return fmt.Errorf("%w: the new payload %s, or use the command correct with --exact if you mean these bytes",
+		return fmt.Errorf(`%w: the new payload %s, or run "idempotency correct --exact" to save it as is`,
 			errRefused, c.editorProblem)
 	default:
 		return c.checkStillJSON()
@@ -80,6 +81,6 @@ func (c *correction) checkStillJSON() error {
 
 	beforeError := c.after[:max(syntaxErr.Offset-1, 0)]
 	line := 1 + bytes.Count(beforeError, []byte("\n"))
-	return fmt.Errorf("%w: the old payload is JSON, but the new one is not; correct line %d: %w",
+	return fmt.Errorf("%w: the new payload is no longer valid JSON; fix line %d: %w",
 		errRefused, line, syntaxErr)
 }

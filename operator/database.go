@@ -34,7 +34,8 @@ func withTimeout(ctx context.Context, timeout time.Duration, do func(ctx context
 		return err
 	}
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("the database took longer than %v; look for a lock on the table, or a high load", timeout)
+		return fmt.Errorf("the database took longer than %v to respond; check for a locked table or heavy load",
+			timeout)
 	}
 	return err
 }

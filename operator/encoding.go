@@ -47,10 +47,10 @@ func cleanEdited(text, old []byte) (cleaned []byte, problem string) {
 // that old already had.
 func encodingProblem(text, old []byte) string {
 	if addsPrefix(text, old, bomUTF8) {
-		return "begins with a byte order mark; save it as UTF-8 without one"
+		return "starts with a byte order mark (BOM); save it as UTF-8 without a BOM"
 	}
 	if addsPrefix(text, old, bomUTF16LE) || addsPrefix(text, old, bomUTF16BE) {
-		return "begins with the byte order mark of UTF-16; save it as UTF-8 without one"
+		return "starts with a UTF-16 byte order mark (BOM); save it as UTF-8 without a BOM"
 	}
 
 	// If the old payload wasn't meant to be UTF-8 text, any bytes may replace it.
@@ -60,10 +60,10 @@ func encodingProblem(text, old []byte) string {
 	}
 
 	if countControls(text) > countControls(old) {
-		return "has control characters, as UTF-16 has; save it as UTF-8 text"
+		return "contains control characters, so it may be UTF-16; save it as UTF-8 text"
 	}
 	if !utf8.Valid(text) && utf8.Valid(old) {
-		return "is in another encoding, such as Windows-1252; save it as UTF-8"
+		return "seems to use another encoding, such as Windows-1252; save it as UTF-8"
 	}
 	return ""
 }
@@ -75,8 +75,8 @@ func addsPrefix(text, old []byte, prefix string) bool {
 // lineBreakProblem says what an editor seems to have done to the line breaks of old, or returns "".
 func lineBreakProblem(text, old []byte) string {
 	const (
-		crlfProblem       = "has the line breaks of Windows (CRLF), unlike the old one; save it with LF"
-		extraBreakProblem = "ends with a line break that the old one lacks; remove it"
+		crlfProblem       = "has Windows line endings (CRLF), unlike the old one; save it with LF line endings"
+		extraBreakProblem = "ends with a newline that the old one doesn't have; remove the newline"
 	)
 	crlf := []byte("\r\n")
 

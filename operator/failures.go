@@ -70,29 +70,31 @@ func (f failure) isLooping() bool {
 func (f failure) State() string {
 	switch {
 	case f.IsOverflow():
-		return fmt.Sprintf("The list of %s was full, so it dropped %s that failed. Look in the dead-letter queue.",
+		return fmt.Sprintf("The list of failures for %s is full, so it no longer shows %s. "+
+			"Check your dead-letter queue.",
 			display.Line(f.SubscriberID), display.Plural(f.Times, "older event"))
 	case f.isLooping():
-		return "This event keeps coming back and failing, so it may block its partition or queue now."
+		return "This event keeps coming back and failing, so it may be blocking its partition or queue."
 	default:
-		return "This event failed " + display.Ago(f.FailedAt) + " and has not failed since. " +
-			"Look for its payload in the dead-letter queue."
+		return "This event failed " + display.Ago(f.FailedAt) + " and hasn't failed since, " +
+			"so it's probably in your dead-letter queue."
 	}
 }
 
 // Advice says how to get the event processed.
 func (f failure) Advice() string {
 	next := "Then move the message back to its topic with Watermill's Requeuer. " +
-		"With parking, you could see and retry it here."
+		"If you enable parking, you'll be able to inspect and retry failed events here."
 	if f.isLooping() {
-		next = "The next delivery then succeeds. With parking, it would only block events with the same ordering key."
+		next = "The next delivery should then succeed. " +
+			"If you enable parking, a failing event will only block events with the same ordering key."
 	}
 
 	switch {
 	case f.callAdvice != "":
 		return f.callAdvice + " " + next
 	case f.Outcome == idempotency.Conflict:
-		return conflictAdvice(f.Error, "take it off the list")
+		return conflictAdvice(f.Error, "dismiss this failure").String()
 	default:
 		return "Fix the cause of the error. " + next
 	}

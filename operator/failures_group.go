@@ -64,7 +64,7 @@ func (g failureGroup) State() string {
 	if slices.ContainsFunc(g, failure.isLooping) {
 		return "keeps coming back"
 	}
-	return "probably a dead letter"
+	return "probably dead-lettered"
 }
 
 // Errors counts the group's distinct errors, in the same form as for a group of parked events.

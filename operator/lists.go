@@ -117,15 +117,26 @@ func (l *lists) IsPaused(subscriberID string) bool {
 	return containsPause(l.Pauses, subscriberID)
 }
 
-// StuckOutboxes returns the outboxes whose backlog needs attention.
-func (l *lists) StuckOutboxes() []outbox {
-	return filter(l.Outboxes, outbox.IsStuck)
+// TroubledOutboxes returns the outboxes that are stuck, or have a problem with delayed messages.
+func (l *lists) TroubledOutboxes() []outbox {
+	return filter(l.Outboxes, outbox.isTroubled)
+}
+
+// HealthyOutboxes returns the outboxes that [lists.TroubledOutboxes] leaves out.
+func (l *lists) HealthyOutboxes() []outbox {
+	return filter(l.Outboxes, func(o outbox) bool { return !o.isTroubled() })
+}
+
+// HasStuckGroup reports whether the current page has parked events that won't be retried
+// automatically.
+func (l *lists) HasStuckGroup() bool {
+	return slices.ContainsFunc(l.ShownParkedGroups(), func(group parkedGroup) bool { return group.Stuck > 0 })
 }
 
 // ParkingWarnings returns a warning for each handler that isn't retrying its parked events, or has
 // no room to park more.
-func (l *lists) ParkingWarnings() []string {
-	var warnings []string
+func (l *lists) ParkingWarnings() []advice {
+	var warnings []advice
 	for _, stats := range l.parkingStats {
 		if !stats.IsServed && stats.Events > 0 {
 			warnings = append(warnings, unservedWarning(stats))

@@ -76,7 +76,7 @@ func (f finder) lookupParked(ctx context.Context, numberText string, fallbackEve
 			parkingStats: exact.parkingStats,
 			Missing:      f.missing,
 		},
-		notFoundText: "No parked event matches. It may have been processed or discarded.",
+		notFoundText: "No matching parked event was found. It may have been processed or discarded.",
 	}
 }
 
@@ -113,11 +113,12 @@ func (f finder) lookupGroup(ctx context.Context, nameOrID, groupID string) *look
 
 	// ParkedGroup and FailedGroup are shown as summaries, while Lists has a row for each member.
 	return &lookupResult{
-		Text:         nameOrID,
-		ParkedGroup:  parked,
-		FailedGroup:  failed,
-		Lists:        lists{page: f.page, failureGroups: ungrouped(failed), parkedEvents: members, Missing: f.missing},
-		notFoundText: "This subscriber has no such group, or no event is left in it.",
+		Text:        nameOrID,
+		ParkedGroup: parked,
+		FailedGroup: failed,
+		Lists:       lists{page: f.page, failureGroups: ungrouped(failed), parkedEvents: members, Missing: f.missing},
+		notFoundText: "This handler has no group with that ID. " +
+			"The group's events may have been processed, discarded or dismissed.",
 	}
 }
 
@@ -150,7 +151,8 @@ func (f finder) lookupOutboxMessage(ctx context.Context, name, numberText string
 		Text:          name,
 		OutboxMessage: msg,
 		Lists:         lists{page: firstPageNumber, Missing: f.missing},
-		notFoundText:  "No outbox has this name and such a message. It may have been published or discarded.",
+		notFoundText: "No matching message was found. " +
+			"Either it has been published or discarded, or the outbox name is wrong.",
 	}
 
 	if msg == nil && len(f.missing) == 0 {

@@ -38,22 +38,22 @@ func (m *partialMatches) isEmpty() bool {
 
 // Coverage tells the user how far back the scan got, and what it left out.
 func (m *partialMatches) Coverage() string {
-	text := "The search looked at " + scannedRange(m.Claims, "processed events") +
-		", and at " + scannedRange(m.Calls, "calls") + "."
+	text := "The search covered " + scannedRange(m.Claims, "processed events") + ", " +
+		"and " + scannedRange(m.Calls, "calls") + "."
 
 	if !m.Claims.IsComplete || !m.Calls.IsComplete {
-		text += " Then its time was up. " +
-			"To find an older one, enter its whole event ID, or the call's name and operation key."
+		text += " It ran out of time before it reached the rest. " +
+			"To find an older item, enter its full event ID, or the call's name and operation key."
 	}
 	if m.Claims.HasMore || m.Calls.HasMore {
-		text += " More IDs contain the text than are listed, so enter a longer one."
+		text += " There are more matches than are shown here, so try a longer search term."
 	}
 	return text
 }
 
 func scannedRange[T search.Match](result search.Result[T], noun string) string {
 	if result.IsComplete {
-		return "all " + noun + " that are stored"
+		return "all stored " + noun
 	}
 	if result.Since.IsZero() {
 		return "only some " + noun

@@ -13,14 +13,13 @@ import (
 )
 
 const (
-	noSearchResultText = "Nothing matches this text, but the event may have been processed. " +
-		"Its claim may have expired, or its ID may not contain the text. " +
-		"It may also still be running. Payloads and outboxes are not searched. " +
-		"Try the whole event ID, such as order-placed/O-104. " +
-		"For a CloudEvent, that is its source, a space and its id. " +
-		"For a call, try its name and operation key, such as payment.capture/O-104."
+	noSearchResultText = "No matches were found. Try the full event ID, " +
+		"such as order-placed/O-104 (for a CloudEvent, the source and id separated by a space), " +
+		"or a call's name and operation key, such as payment.capture/O-104. " +
+		"An event won't show up if it's still being processed or its claim has expired. " +
+		"The search doesn't cover payloads or outboxes."
 
-	maybeDroppedText = " The event may also have failed and been dropped from a full list."
+	maybeDroppedText = " The event may also have failed and then been dropped from the list of failures, which is full."
 )
 
 // search is the lookup behind the search box and the event command. It finds three things:

@@ -46,6 +46,10 @@ func (o outbox) needsAttention() bool {
 	return o.IsStuck() || o.HasOverdue
 }
 
+func (o outbox) isTroubled() bool {
+	return o.needsAttention() || o.hasUnreadableDelayed()
+}
+
 // IsStuck reports whether the outbox itself is blocked, or a message has been in it for too long.
 func (o outbox) IsStuck() bool {
 	if o.Cause != causeUnknown && o.Cause != causeBacklog {

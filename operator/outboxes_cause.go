@@ -113,7 +113,7 @@ func (o outbox) withFailure(ctx context.Context) outbox {
 // outboxAdvice explains an outbox's cause in the CLI and the web UI. Its texts are already escaped.
 type outboxAdvice struct {
 	Problem string
-	Fix     string
+	Fix     advice
 
 	// Commands are the last resort, which the end of Fix introduces.
 	Commands []string
@@ -144,13 +144,13 @@ func (o outbox) Advice() *outboxAdvice {
 		}
 	case o.Cause == causeStopped && o.isFailureUnreadable:
 		return &outboxAdvice{
-			Problem: "Messages are not being published, and the broker's latest error, if any, can't be read.",
-			Fix:     unknownOutboxFix + " " + unreadableFailureFix,
+			Problem: "Messages are not being published, and the broker's last error couldn't be looked up.",
+			Fix:     unreadableFailureFix,
 		}
 	case o.Cause == causeStopped && o.wasJustUnblocked:
 		return &outboxAdvice{
-			Problem: "The message that was failing is gone, but the others are not being published yet.",
-			Fix:     "Check again in a few seconds.",
+			Problem: "The failing message is gone, but the outbox hasn't resumed publishing yet.",
+			Fix:     advice{Lead: "Check again in a few seconds."},
 		}
 	case o.Cause == causeStopped:
 		return &outboxAdvice{

@@ -21,7 +21,7 @@ func (o outbox) DelayedCount() string {
 
 	switch {
 	case o.Delayed.IsUnreadable:
-		return "cannot be read"
+		return "can't be read"
 	case o.Delayed.Messages >= outboxes.MaxCounted:
 		return "at least " + count
 	default:
@@ -58,13 +58,13 @@ func (o outbox) hasUnreadableDelayed() bool {
 }
 
 // DelayWarnings says what to do about delayed messages that are overdue or can't be read.
-func (l *lists) DelayWarnings() []string {
-	var warnings []string
+func (l *lists) DelayWarnings() []advice {
+	var warnings []advice
 	if slices.ContainsFunc(l.Outboxes, func(o outbox) bool { return o.HasOverdue }) {
-		warnings = append(warnings, overdueText)
+		warnings = append(warnings, overdueAdvice)
 	}
 	if slices.ContainsFunc(l.Outboxes, outbox.hasUnreadableDelayed) {
-		warnings = append(warnings, unreadableDelayedText)
+		warnings = append(warnings, unreadableDelayedAdvice)
 	}
 	return warnings
 }
@@ -79,5 +79,5 @@ func maybeDelayedHint(boxes []outbox) string {
 	if !slices.ContainsFunc(boxes, outbox.hasDelayed) {
 		return ""
 	}
-	return " Delayed messages cannot be looked up while they wait, so yours may be one of those."
+	return " Delayed messages can't be looked up until they're due, so the message you want may be one of them."
 }

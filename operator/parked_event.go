@@ -10,7 +10,7 @@ import (
 
 // parkedStateLabels says what a parked event is waiting for in each state.
 var parkedStateLabels = map[parking.State]string{
-	parking.Stuck:       "waiting for you",
+	parking.Stuck:       "needs attention",
 	parking.Unavailable: "waiting for a service",
 	parking.Retrying:    "waiting for a retry",
 	parking.Behind:      "waiting in line",
@@ -86,12 +86,13 @@ func (e *parkedEvent) MayCorrect() bool {
 func (e *parkedEvent) Advice() string {
 	switch {
 	case e.isDue():
-		return "This event is parked, and its retry is due or running."
+		return "This event is parked, and is being retried now or is about to be."
 	case e.State == parking.Behind:
-		return "This event is parked behind an earlier one with the same ordering key. " +
-			"It runs when that one is processed or discarded."
+		return "This event is parked behind an earlier event with the same ordering key. " +
+			"It will run once the earlier event has been processed or discarded."
 	case e.State == parking.Unavailable:
-		return "This event is parked because another service is unavailable. It is retried until that service is back."
+		return "This event is parked because another service is unavailable. " +
+			"It will be retried automatically until that service is back."
 	case e.State == parking.Retrying:
 		return e.retryingAdvice()
 	default:
@@ -120,26 +121,25 @@ func (e *parkedEvent) retryingAdvice() string {
 func (e *parkedEvent) stuckAdvice() string {
 	switch {
 	case fault.IsHalfDone(e.Error):
-		return "The handler committed the claim and only a part of its work for this event, " +
-			"so a retry would skip it. " +
-			"Either complete the writes and discard the event, or undo them, choose Process again and retry it."
+		return "The handler committed only part of its work for this event, but the event counts as processed, " +
+			"so a retry would skip it. Either finish the work manually and discard the event, or undo the writes, " +
+			"choose Process again and retry the event."
 
 	case e.callAdvice != "":
-		return "This event is parked and waits for you. " + e.callAdvice + " Then retry the event."
+		return "This event won't be retried automatically. " + e.callAdvice + " Then retry the event."
 
 	case e.IsConflict():
-		return parkedConflictAdvice(e.Error)
+		return parkedConflictAdvice(e.Error).String()
 
 	case e.IsAside:
-		return "This event was refused and is parked. It does not block later events. " +
-			"A new event ID reaches every handler of the topic, " +
-			"so publish it with one only if it has had no effect in any of them. " +
-			"Discard this one only when its work is done, or if nobody needs it."
+		return "This event was rejected and won't be retried automatically, but it isn't blocking later events. " +
+			"Resend it with a new event ID only if none of the topic's handlers has processed it, " +
+			"since they would all run again. Discard it only if its work has been done or is no longer needed."
 
 	default:
-		return "This event is parked and waits for you. Fix the cause of the error, then retry it. " +
-			"If its payload is wrong, let the handler tolerate that, or correct the event. " +
-			"Do not send it again with a new event ID, because the other handlers would run twice."
+		return "This event won't be retried automatically. Fix the cause of the error, then retry it. " +
+			"If the payload is wrong, correct the event or change the handler to accept it. " +
+			"Don't resend it with a new event ID, because other handlers would process it twice."
 	}
 }
 

@@ -45,19 +45,21 @@ func (p pausedHandler) State() string {
 
 	switch {
 	case p.wasEverIgnored():
-		return text + "But it processed an event " + display.Ago(p.LastProcessed) +
-			", so an instance may go on regardless. " +
-			"Each instance needs WithPause and Install, or else its log says that it goes on. " +
-			"Stop such an instance before you change the handler's data."
+		return text + "However, it processed an event " + display.Ago(p.LastProcessed) + ", " +
+			"so an instance may be ignoring the pause. " +
+			"Check that every instance uses WithPause and Install, " +
+			"and stop any that don't before you change the handler's data. " +
+			"An instance that ignores a pause says so in its log."
 	case !p.hasStopped():
-		return text + "It has not stopped yet, because events may still be running."
+		return text + "It may still be finishing the events that were in progress."
 	case p.isLong():
-		return text + "Meanwhile, the broker may delete old events. " +
-			"Ask the person who paused it whether their repair is finished."
+		return text + "The broker may delete old events while it's paused, " +
+			"so ask the person who paused it whether it can be resumed."
 	case p.LastProcessed.IsZero():
-		return text + "No processed event is on record for this subscriber ID. If a handler has it, its events wait."
+		return text + "No events have been processed under this subscriber ID, " +
+			"but a handler that uses it will stay paused."
 	default:
-		return text + "Its events wait, including the parked ones."
+		return text + "None of its events, including parked ones, will be processed until it's resumed."
 	}
 }
 

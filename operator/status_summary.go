@@ -11,7 +11,7 @@ const incompleteHeadline = "This page is incomplete"
 
 // cliHeadline returns the first line of the status command. Scripts match its wording.
 func (s *status) cliHeadline() string {
-	if headline := s.problemHeadline(); headline != "" {
+	if headline := s.problemHeadline(thingsNeedYou); headline != "" {
 		return headline
 	}
 	return "Nothing here needs you"
@@ -20,7 +20,7 @@ func (s *status) cliHeadline() string {
 // PageHeadline returns the heading of the web UI's overview. It never says that all is well,
 // because the database can't show that.
 func (s *status) PageHeadline() string {
-	if headline := s.problemHeadline(); headline != "" {
+	if headline := s.problemHeadline(problemsNeedAttention); headline != "" {
 		return headline
 	}
 
@@ -31,19 +31,19 @@ func (s *status) PageHeadline() string {
 	case s.FlowError != "":
 		return incompleteHeadline
 	case len(s.Pauses) > 0:
-		return "Somebody has paused " + display.Plural(len(s.Pauses), "handler")
+		return "Someone has paused " + display.Plural(len(s.Pauses), "handler")
 	case len(s.FinalFailures) > 0:
-		return "An event failed for good " + display.Ago(s.FinalFailures[0].ChangedAt)
+		return "An event failed permanently " + display.Ago(s.FinalFailures[0].ChangedAt)
 	case !s.hasFailureLog || s.isParkingDenied:
-		return "This page has no problem to list"
+		return "No problems to show"
 	default:
-		return "No event is parked or has failed"
+		return "No failed or parked events"
 	}
 }
 
 // problemHeadline says how much needs attention. It returns "" if the lists are both complete and
-// empty.
-func (s *status) problemHeadline() string {
+// empty. describe words the number of problems.
+func (s *status) problemHeadline(describe func(count int) string) string {
 	problems := s.countProblems()
 	parkedEvents := s.countParked()
 	isIncomplete := s.isTruncated || len(s.Missing) > 0 || len(s.Dropped) > 0 || s.hasForbiddenOutbox ||
@@ -51,9 +51,9 @@ func (s *status) problemHeadline() string {
 
 	switch {
 	case problems > 0 && isIncomplete:
-		return "At least " + thingsNeedYou(problems)
+		return "At least " + describe(problems)
 	case problems > 0:
-		return thingsNeedYou(problems)
+		return describe(problems)
 	case isIncomplete:
 		return incompleteHeadline
 	case parkedEvents > 0:
@@ -104,6 +104,13 @@ func thingsNeedYou(count int) string {
 	return display.Count(int64(count)) + " things need you"
 }
 
+func problemsNeedAttention(count int) string {
+	if count == 1 {
+		return "1 problem needs attention"
+	}
+	return display.Count(int64(count)) + " problems need attention"
+}
+
 // Quiet returns the handlers that were busy and have gone quiet.
 func (s *status) Quiet() []subscriber {
 	return filter(s.Subscribers, func(sub subscriber) bool { return sub.IsQuiet })
@@ -112,7 +119,7 @@ func (s *status) Quiet() []subscriber {
 // LastEvent says when any handler last processed an event.
 func (s *status) LastEvent() string {
 	if s.FlowError != "" {
-		return "It is not known whether events are flowing: " + display.Line(s.FlowError) + "."
+		return "Couldn't check whether events are being processed: " + display.Line(s.FlowError) + "."
 	}
 
 	var last time.Time
@@ -123,7 +130,7 @@ func (s *status) LastEvent() string {
 	}
 
 	if last.IsZero() {
-		return "No processed event is on record."
+		return "No processed events were found."
 	}
 	return "The last event was processed " + display.Ago(last) + "."
 }
@@ -132,21 +139,20 @@ func (s *status) LastEvent() string {
 func (s *status) Limitations() string {
 	var text string
 	if s.hasForbiddenOutbox {
-		text += "This database role may not read an outbox, so messages may wait there unseen; " +
-			"grant SELECT on its table. "
+		text += "This database user can't read one of the outboxes, so stuck messages may be missing from this list. " +
+			"Grant the user SELECT on the outbox table. "
 	}
 
-	unlisted := "Events that failed, or that are held,"
-	if s.hasFailureLog {
-		unlisted = "Held events"
+	if !s.hasFailureLog {
+		text += "Failed events aren't listed, because this store doesn't record them. "
 	}
-	text += "An event is held in memory while it waits for the database, " +
-		"a lock, a hanging handler or a corrected setting. "
-	text += unlisted + " are not listed here, because they are not in the database. Your alerts and the log name them."
+	text += "Events that are held in a consumer's memory, for example during a database outage " +
+		"or while a handler hangs, only show up in your alerts and logs."
 
 	// This is a footnote rather than a warning, because services that don't use parking get it too.
 	if s.isParkingDenied {
-		text += " This database user cannot see parked events; if you use parking, grant access to its tables."
+		text += " This database user can't see parked events, so if you use parking, " +
+			"grant it access to the parking tables."
 	}
 	return text
 }

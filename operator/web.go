@@ -92,15 +92,16 @@ func (ui *webUI) route(r *http.Request, visitor visitor) view {
 	}
 
 	if _, isAction := actions[actionName]; !isAction {
-		return messageView(http.StatusNotFound, "This page does not exist.", "")
+		return messageView(http.StatusNotFound, "Page not found.", "")
 	}
 	if !visitor.MayChange {
-		return messageView(http.StatusForbidden, "You may look, but not change anything.", "")
+		return messageView(http.StatusForbidden, "You don't have permission to make changes.", "")
 	}
 
 	if actionName == correctName {
 		if !visitor.MayCorrect {
-			return messageView(http.StatusForbidden, "This page does not correct events.", noCorrectionsText)
+			return messageView(http.StatusForbidden, "Correcting events is turned off in this web UI.",
+				noCorrectionsText)
 		}
 		// A payload can exceed the size limit for forms, and PostFormValue would hide that error.
 		if err := r.ParseForm(); err != nil {

@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-const otherOriginText = "Your browser says that the form came from another address than this one. " +
-	"If you came here through a proxy, it must pass on the Host header. " +
-	"For nginx, that is: proxy_set_header Host $http_host;"
+const otherOriginText = "The request was rejected because it appears to come from another site. " +
+	"If you're using a reverse proxy, configure it to forward the Host header. " +
+	"For nginx, add: proxy_set_header Host $http_host;"
 
 // WithoutPayloads wraps a [Handler] to hide message payloads, metadata, and call requests and
 // responses from all users. Use it if your messages or calls contain personal data. Event IDs,

@@ -91,6 +91,7 @@ func (ui *webUI) failedChangeView(ctx context.Context, visitor visitor, req chan
 	}
 
 	v := confirmationView(http.StatusConflict, current)
-	v.Notice = "This has changed since you looked, so nothing was changed. Check it again."
+	v.Notice = "Nothing was changed, because this item has been updated since you opened the page. " +
+		"Review it and try again."
 	return v
 }

@@ -15,11 +15,12 @@ const (
 	// can make it six times as large, and package http accepts forms of up to 10 MB.
 	maxFormPayloadBytes = mebibyte
 
-	noCorrectionsText = "Use the command idempotency correct. " +
-		"To allow it here, a service wraps the page in operator.WithCorrections, and does not hide payloads."
+	noCorrectionsText = `Use "idempotency correct" instead. ` +
+		"To allow corrections here, wrap the web UI in operator.WithCorrections, " +
+		"and don't use operator.WithoutPayloads."
 
-	formTooLargeText = "The form is too large or incomplete. " +
-		"Go back to get your text, and use the command idempotency correct."
+	formTooLargeText = "The form was too large or didn't arrive completely. " +
+		`Go back and copy your text into a file, then submit it with "idempotency correct".`
 )
 
 // serveCorrection serves the payload editor. Saving takes two submissions: the first shows a diff,
@@ -89,8 +90,8 @@ func newCorrectionForm(c *correction) (*correctionForm, error) {
 	isPlainText := isStorable(string(c.before)) && !hasSignificantCR
 
 	if !isPlainText || len(c.before) > maxFormPayloadBytes {
-		return nil, fmt.Errorf("%w: the page edits only plain text of up to %d MiB; "+
-			"use the command idempotency correct", errRefused, maxFormPayloadBytes/mebibyte)
+		return nil, fmt.Errorf("%w: the web UI can only edit plain-text payloads of up to %d MiB; "+
+			`use "idempotency correct" instead`, errRefused, maxFormPayloadBytes/mebibyte)
 	}
 	return &correctionForm{correction: c}, nil
 }

@@ -85,7 +85,8 @@ func readNotice(ctx context.Context, store Store, query url.Values) notice {
 	// A missing or unknown name gives the zero action, whose notice is empty.
 	act := actions[query.Get(paramDone)]
 	if act.undo != nil && query.Has(paramUnverified) {
-		hint := " If you made a typo, take it back with " + act.undo.button + " on the mistyped entry only."
+		hint := " If you made a typo, undo it by choosing " + act.undo.button + " on the mistyped entry, " +
+			"not the real one."
 		return notice{text: act.undo.notice + hint}
 	}
 	return notice{text: act.successNotice(parseNumber(query.Get(paramEvents)))}
@@ -130,7 +131,7 @@ func readSingleRetry(ctx context.Context, store Store, table *parking.Table, que
 		if hasFailedAgain {
 			return notice{text: "The retry failed: " + display.Summary(event.Error)}, nil
 		}
-		return notice{text: "The retry was requested, and has not ended yet.", isRetryPending: true}, nil
+		return notice{text: "A retry was requested and hasn't finished yet.", isRetryPending: true}, nil
 	}
 
 	// The event has left the parking table, but only its claim proves that it was processed. If the
@@ -143,10 +144,10 @@ func readSingleRetry(ctx context.Context, store Store, table *parking.Table, que
 
 	changes := newFinder(store, firstPageNumber, noPayload).readChanges(ctx, key.EventID, key.EventID)
 	if failure := finalFailureOf(record, changes); failure != nil {
-		const text = "The retry failed for good, so the event's OnFinalFailure callback ran: "
+		const text = "The retry failed permanently, so the event's OnFinalFailure callback ran: "
 		return notice{text: text + display.Summary(failure.Position)}, nil
 	}
-	return notice{text: "The retry succeeded. The event is processed."}, nil
+	return notice{text: "The retry succeeded, and the event has been processed."}, nil
 }
 
 // readBulkRetry counts all of the handler's events, even if only one group was retried, because an
@@ -161,15 +162,16 @@ func readBulkRetry(ctx context.Context, store Store, query url.Values) (notice, 
 	text := "The retry of " + display.Plural(parseNumber(query.Get(paramEvents)), "event")
 	switch {
 	case progress.Due > 0:
-		text += " has not ended yet: " + display.Count(progress.Due) + " to go, " +
+		text += " is in progress: " + display.Count(progress.Due) + " to go, " +
 			display.Count(progress.Failed) + " failed."
 	case progress.Failed > 0:
-		text += " has ended. Since it began, " + display.Plural(progress.Failed, "parked event") +
-			" of this subscriber failed."
+		text += " has finished. Since it started, " + display.Plural(progress.Failed, "parked event") +
+			" failed in this handler."
 	case endsWithFinalFailure(ctx, store, query.Get(paramOwner)):
-		text += " has ended. Since it began, at least one event has failed for good; see the handler's audit log."
+		text += " has finished. At least one event has failed permanently since it started; " +
+			"see the handler's audit log."
 	default:
-		text += " has ended, and none failed."
+		text += " has finished with no failures."
 	}
 	return notice{text: text, isRetryPending: progress.Due > 0}, nil
 }

@@ -7,7 +7,7 @@ const isInUse = () => one('input:focus, main :focus-visible, details[open]') || 
   [...document.querySelectorAll('input')].some(input => input.value != input.defaultValue)
 
 function warn(reason) {
-  const text = reason && `This page is from ${one('main').dataset.time}. ${reason}`
+  const text = reason && `Last updated at ${one('main').dataset.time}. ${reason}`
   // A screen reader would repeat a text that is set again.
   if (one('#stale').textContent != text) one('#stale').textContent = text
 }
@@ -15,9 +15,9 @@ function warn(reason) {
 async function refresh() {
   const seconds = one('main').dataset.refresh
   if (!seconds || isLoading || document.hidden || Date.now() - triedAt < seconds * 1000) return
-  if (isInUse()) return warn('It does not refresh while you type, or while something is selected or open.')
+  if (isInUse()) return warn("The page won't refresh while you're typing, or while anything is selected or expanded.")
   isLoading = true
-  const slow = setTimeout(warn, 5000, 'The service has not answered yet.')
+  const slow = setTimeout(warn, 5000, "The service hasn't responded yet.")
   try {
     const response = await fetch(location.origin + location.pathname + location.search, {signal: AbortSignal.timeout(60000)})
     const next = new DOMParser().parseFromString(await response.text(), 'text/html')
@@ -29,7 +29,7 @@ async function refresh() {
     warn('')
     triedAt = Date.now()
   } catch {
-    warn('The service cannot be reached, or you must log in again. The page keeps trying.')
+    warn("The service can't be reached, or you need to log in again. Still trying to reconnect.")
     triedAt = Date.now()
   } finally {
     clearTimeout(slow)

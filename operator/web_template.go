@@ -76,6 +76,7 @@ func parsePage(files assets, formatPayload func(limit int, payload []byte) strin
 		"conflict":      parkedConflictAdvice,
 		"omittedErrors": omittedErrors,
 		"quietCauses":   quietCauses,
+		"quietLead":     func() string { return quietLead },
 		"unfinished":    func() string { return unfinishedText },
 
 		// Long lists.

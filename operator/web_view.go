@@ -85,11 +85,11 @@ func messageView(statusCode int, message, detail string) view {
 // anyway.
 func errorView(err error) view {
 	if errors.Is(err, errRefused) {
-		return messageView(http.StatusConflict, "That is not possible.", err.Error())
+		return messageView(http.StatusConflict, "This change can't be made.", err.Error())
 	}
 
-	detail := err.Error() + ". Look again to see whether something has changed."
-	return messageView(http.StatusInternalServerError, "The database did not confirm this.", detail)
+	detail := err.Error() + ". The change may still have been saved, so check before you try again."
+	return messageView(http.StatusInternalServerError, "The database didn't confirm the change.", detail)
 }
 
 // PageURL returns the URL of another page of the same lists, without the parameters that would

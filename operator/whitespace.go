@@ -25,7 +25,8 @@ func whitespaceWarnings(command string, args []string) []string {
 
 		warnings = append(warnings, fmt.Sprintf(
 			"Caution: the %s %q contains whitespace or an invisible character. "+
-				"Check that it belongs there, since it often comes from pasting or from a file with CRLF line endings.",
+				"Check that this is intentional, since such characters often come from pasting or from a file "+
+				"with CRLF line endings.",
 			label, display.Truncate(args[i], display.MaxLine)))
 	}
 	return warnings

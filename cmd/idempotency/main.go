@@ -13,28 +13,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator"
 )
 
-// usage is printed after package operator's help, which covers all the other commands.
-//
-//nolint:gosec // The passwords are examples.
-const usage = `
-  Set up the database:
-  migrate                         create or upgrade the library's tables
-  write-migrations DIALECT DIR    write migration files for golang-migrate or goose (no database needed);
-                                  DIALECT is postgres, mysql or sqlite; add --outbox[=NAME] to include an outbox,
-                                  and --delays to include the table for its delayed messages
-
-Set DATABASE_URL to your database's connection string:
-
-  postgres://user:password@localhost/shop   PostgreSQL
-  mysql://user:password@localhost/shop      MySQL or MariaDB
-  user:password@tcp(localhost:3306)/shop    MySQL or MariaDB, as a Go driver DSN
-  sqlite:orders.db                          SQLite
-
-golang-migrate URLs also work, such as pgx5://localhost/shop and mysql://user:password@tcp(localhost:3306)/shop.
-
-Set IDEMPOTENCY_SCHEMA to the PostgreSQL schema or MySQL database that holds the tables. It defaults to the first
-schema in the search path, or the database in DATABASE_URL.`
-
 // openTimeout limits how long a command waits to connect to the database and check its tables.
 const openTimeout = 10 * time.Second
 
@@ -59,7 +37,7 @@ func main() {
 
 func run(ctx context.Context, args []string, in io.Reader, out io.Writer) error {
 	if wantsHelp(args) {
-		return printHelp(ctx, in, out)
+		return printHelp(ctx, helpTopic(args), out)
 	}
 
 	command := args[0]
@@ -75,37 +53,13 @@ func run(ctx context.Context, args []string, in io.Reader, out io.Writer) error 
 		return operator.Run(ctx, nil, append([]string{"version"}, commandArgs...), in, out)
 	case command == "write-migrations":
 		return writeMigrations(commandArgs, config.schema, out)
-	case command == "migrate" && len(commandArgs) == 0:
+	case command == "migrate" && len(commandArgs) > 0:
+		return errors.New("migrate takes no arguments; pass --help for details")
+	case command == "migrate":
 		return migrate(ctx, config, out)
 	default:
-		// Package operator also reports usage errors, such as arguments after "migrate".
 		return runOperatorCommand(ctx, config, args, in, out)
 	}
-}
-
-func wantsHelp(args []string) bool {
-	if len(args) == 0 || args[0] == "help" {
-		return true
-	}
-
-	for _, arg := range args {
-		switch arg {
-		case "-h", "-help", "--help":
-			return true
-		case "--":
-			// Anything after this is an ID, even if it looks like a flag.
-			return false
-		}
-	}
-	return false
-}
-
-func printHelp(ctx context.Context, in io.Reader, out io.Writer) error {
-	fmt.Fprintln(out, "Usage: idempotency COMMAND")
-	fmt.Fprintln(out)
-	err := operator.Run(ctx, nil, []string{"--help"}, in, out)
-	fmt.Fprintln(out, usage)
-	return err
 }
 
 // migrate creates or upgrades the library's tables. That can take a long time, so there's no
@@ -132,7 +86,8 @@ func runOperatorCommand(ctx context.Context, config storeConfig, args []string, 
 	// time ran out, its connections close when the process exits.
 	store, closeStore, err := openStore(openCtx, config)
 	if errors.Is(openCtx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("no answer from the database within %v; it may be unreachable, or the tables may be locked",
+		return fmt.Errorf("the database didn't respond within %v; "+
+			"check that it's reachable and that the tables aren't locked",
 			openTimeout)
 	}
 	if err != nil {

@@ -50,7 +50,7 @@ func openMySQL(ctx context.Context, config storeConfig) (operator.Store, func(),
 // certificates first, because the driver looks them up while parsing.
 func loadMySQLConfig(connString string) (*mysql.Config, error) {
 	if err := registerTLS(connString); err != nil {
-		return nil, fmt.Errorf("the x-tls options of DATABASE_URL are not valid: %w", err)
+		return nil, fmt.Errorf("invalid x-tls options in DATABASE_URL: %w", err)
 	}
 	return parseMySQL(connString)
 }

@@ -47,7 +47,7 @@ func loadTLSConfig(options url.Values) (*tls.Config, error) {
 		return nil, err
 	}
 	if ok := config.RootCAs.AppendCertsFromPEM(caPEM); !ok {
-		return nil, errors.New("x-tls-ca has no certificate; name a PEM file")
+		return nil, errors.New("the x-tls-ca file contains no certificates; set x-tls-ca to the path of a PEM file")
 	}
 
 	certFile := options.Get("x-tls-cert")
@@ -55,7 +55,7 @@ func loadTLSConfig(options url.Values) (*tls.Config, error) {
 	if certFile != "" || keyFile != "" {
 		pair, err := tls.LoadX509KeyPair(certFile, keyFile)
 		if err != nil {
-			return nil, fmt.Errorf("%w; name a PEM file in both x-tls-cert and x-tls-key", err)
+			return nil, fmt.Errorf("%w; x-tls-cert and x-tls-key must both be paths to PEM files", err)
 		}
 		config.Certificates = []tls.Certificate{pair}
 	}

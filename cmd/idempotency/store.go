@@ -11,8 +11,8 @@ import (
 )
 
 // errInvalidURL doesn't quote the connection string, which may contain a password.
-var errInvalidURL = errors.New("DATABASE_URL is not valid; " +
-	"run idempotency help for examples, and write special characters in URLs as %XX")
+var errInvalidURL = errors.New("DATABASE_URL is not a valid connection string; " +
+	`run "idempotency help" for examples, and percent-encode any special characters in a URL`)
 
 var (
 	// postgresConnString matches a URL or a list of keyword=value pairs.
@@ -44,7 +44,8 @@ func openStore(ctx context.Context, config storeConfig) (operator.Store, func(),
 
 	switch {
 	case config.connString == "":
-		return nil, nil, errors.New("DATABASE_URL is not set; run idempotency help")
+		return nil, nil, errors.New("DATABASE_URL is not set; " +
+			`set it to your database's connection string, or run "idempotency help" for examples`)
 	case sqliteScheme.MatchString(config.connString):
 		return openSQLite(ctx, config)
 	case postgresConnString.MatchString(config.connString):

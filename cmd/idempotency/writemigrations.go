@@ -12,8 +12,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-var errWriteUsage = errors.New("wrong arguments; " +
-	"run idempotency write-migrations postgres|mysql|sqlite DIR [--outbox] [--outbox=NAME] [--delays]")
+var errWriteUsage = errors.New("invalid arguments; usage: " +
+	"idempotency write-migrations postgres|mysql|sqlite DIR [--outbox[=NAME]] [--delays]")
 
 var errDelaysNeedOutbox = errors.New("--delays needs an outbox; add --outbox, or --outbox=NAME if it has a name")
 
@@ -117,7 +117,7 @@ func printNewFiles(out io.Writer, dir string, before []os.DirEntry) error {
 	}
 
 	if len(after) == len(before) {
-		fmt.Fprintln(out, "The folder has all steps.")
+		fmt.Fprintln(out, "The directory already has all the migration files.")
 	}
 	for _, file := range after {
 		existed := slices.ContainsFunc(before, func(old os.DirEntry) bool { return old.Name() == file.Name() })

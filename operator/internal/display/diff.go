@@ -52,7 +52,7 @@ func Diff(before, after []byte) []DiffLine {
 		run.followsChange = len(diff) > 0
 		run.precedesChange = !original.isDone || !edited.isDone
 		if !run.followsChange && !run.precedesChange {
-			return []DiffLine{{Sign: signNone, Text: "Only white space differs."}}
+			return []DiffLine{{Sign: signNone, Text: "Only the whitespace has changed."}}
 		}
 
 		diff = append(diff, run.diffLines()...)
@@ -67,7 +67,7 @@ func Diff(before, after []byte) []DiffLine {
 		edited.skip(len(added))
 	}
 
-	note := "Only the first " + Plural(maxDiffLines, "line") + " of the difference are shown."
+	note := "Only the first " + Plural(maxDiffLines, "line") + " of the diff are shown."
 	return append(diff[:maxDiffLines], DiffLine{Sign: signNone, Text: note})
 }
 

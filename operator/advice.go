@@ -1,0 +1,144 @@
+package operator
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// advice tells the user what to do about a problem. The web UI's overview shows Lead and folds More
+// away, so that advice doesn't push other problems off the screen. The CLI prints both.
+type advice struct {
+	Lead string
+	More string
+}
+
+// String returns the whole advice as one paragraph.
+func (a advice) String() string {
+	return strings.TrimSpace(a.Lead + " " + a.More)
+}
+
+// This advice is for the causes of a stuck outbox. See [outbox.Advice].
+var (
+	failingOutboxFix = advice{
+		Lead: "Fix the cause of the error, and the outbox will send this message and those behind it automatically.",
+		More: "Common causes are a missing queue or topic, a size limit and a broker outage. " +
+			"If this message can never be delivered, discard it with the first command below. " +
+			"Use the second only if you've stopped publishing to the topic and nobody needs any of its messages:",
+	}
+
+	hungOutboxFix = advice{
+		Lead: "Check that the broker is reachable and isn't blocking publishers.",
+		More: "RabbitMQ blocks publishers when it's low on memory or disk space. " +
+			"If the broker is healthy, restart the service.",
+	}
+
+	corruptOutboxFix = advice{
+		Lead: "Fix the message's row in the outbox table.",
+		More: "If you can't, discard the message so that the ones behind it can go out:",
+	}
+
+	stoppedOutboxFix = advice{
+		Lead: "Check that the service is running and calls Start on this outbox's Publisher.",
+		More: `If it does, search its log for "outbox cannot", since an instance can't report errors here ` +
+			"if it runs an older version or can't write to idempotency_change.",
+	}
+
+	unknownOutboxFix = advice{
+		Lead: `Search the service's log for "outbox cannot".`,
+		More: "If there's no such line, check that the service is running and calls Start on this outbox's Publisher.",
+	}
+
+	unreadableFailureFix = advice{
+		Lead: unknownOutboxFix.Lead,
+		More: unknownOutboxFix.More + " To see errors here, check that the idempotency_change table exists, " +
+			"isn't locked, and can be read by this database user.",
+	}
+
+	backlogFix = advice{
+		Lead: "You don't need to do anything as long as the backlog is shrinking.",
+		More: "If it isn't, set outbox.WithKey to publish messages concurrently, " +
+			"or choose a key with more distinct values.",
+	}
+)
+
+var (
+	overdueAdvice = advice{
+		Lead: "Some delayed messages are overdue, so check that an instance is running with outbox.WithDelays.",
+		More: "If their outbox is stuck too, fix that first, and the delayed messages will follow. " +
+			"If the row number keeps changing, messages are going out, but many fell due at once. " +
+			"Otherwise, look for an error in the instance's log.",
+	}
+
+	unreadableDelayedAdvice = advice{
+		Lead: "A table of delayed messages can't be read, so any overdue messages in it aren't shown.",
+		More: "Check that this database user has SELECT on the table, and that the table isn't locked.",
+	}
+)
+
+// quietLead is the first step to take when a busy handler goes quiet.
+const quietLead = "Check the consumer lag at the broker to see whether events are waiting."
+
+// quietCauses lists the likely reasons for a busy handler to go quiet.
+func quietCauses() []string {
+	return []string{
+		"If no events are waiting, check that the producer is still publishing.",
+		"If events are waiting, check that the service is running and healthy, and look for broker errors in its log.",
+		`If the log says "messages wait for", a lock, a missing privilege or a hung handler is holding up events.`,
+		"If every event is failing or is a duplicate, the handler also looks quiet. " +
+			"Check the failed events here, and the idempotency_attempts_total metric.",
+		"If you renamed or removed the handler, ignore this warning. It clears after a day.",
+	}
+}
+
+// conflictAdvice says what to do about an event whose ID is already claimed by a different event.
+// remove is the phrase for getting rid of the event, which depends on whether it's parked.
+func conflictAdvice(errorText, remove string) advice {
+	const newIDWarning = " Never send a correction with a new event ID, because other handlers would process it twice."
+
+	if fault.IsConflictWithDiscarded(errorText) {
+		return advice{
+			Lead: "An earlier event with the same ID was discarded, so retrying this one won't help.",
+			More: "If this event is a correction of the discarded one, first " + remove + ". " +
+				"Then choose Process again on the discarded event, and ask the producer to resend the correction. " +
+				"It will be processed after any newer events." + newIDWarning,
+		}
+	}
+
+	return advice{
+		Lead: "An event with the same ID but different content was already processed, so retrying this one won't help.",
+		More: "Ask the producer whether the two are the same event. " +
+			"If they are, and only a field such as a timestamp differs, pass that field to WithIgnoredFields. " +
+			"If they're different events, republish this one with a new event ID. " +
+			"If this one corrects the first, update this handler's data to match it. " +
+			"In every case, " + remove + " afterward." + newIDWarning,
+	}
+}
+
+func parkedConflictAdvice(errorText string) advice {
+	return conflictAdvice(errorText, "discard the parked event")
+}
+
+func unservedWarning(stats parking.Stats) advice {
+	return advice{
+		Lead: fmt.Sprintf("%s has %s, but no instance is running that handler, so nothing is being retried.",
+			display.Line(stats.Name), display.Plural(stats.Events, "parked event")),
+		More: "Start the service, unless it was stopped on purpose. " +
+			"If the handler's subscriber ID has changed, restore the old one with WithSubscriberIDs. " +
+			"If you use a parking.Lot, restore the name that you used to pass to it.",
+	}
+}
+
+func parkingFullWarning(stats parking.Stats) advice {
+	return advice{
+		Lead: display.Line(stats.Name) + " couldn't park a message within the last minute, " +
+			"because parking was full or the message was too large.",
+		More: "Until the message can be parked, it blocks the ones behind it at the broker. " +
+			"If this warning persists, fix and retry the parked events, or raise the limit that the log mentions. " +
+			"If one ordering key has a flood of events that nobody needs, " +
+			`back them up with "idempotency export" and delete them with "idempotency discard-key".`,
+	}
+}
