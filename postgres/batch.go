@@ -25,8 +25,9 @@ func (s *Store) ClaimBatch(
 ) (idempotency.Tx, []*idempotency.Record, error) {
 	if s.hasAcquireHook {
 		return nil, nil, fmt.Errorf(
-			"postgres: %w: the pool's PrepareConn or BeforeAcquire may prepare a session for one event; "+
-				"use a pool without them", errors.ErrUnsupported)
+			"postgres: %w: can't process events in batches when the pool has a PrepareConn or BeforeAcquire hook, "+
+				"because the hook could apply one event's session settings to the whole batch; "+
+				"use a pool without these hooks", errors.ErrUnsupported)
 	}
 
 	insert := func(first idempotency.Tx, others []idempotency.Claim) (bool, error) {
@@ -36,7 +37,7 @@ func (s *Store) ClaimBatch(
 
 	batchTx, duplicates, err := s.parts.Claims.ClaimBatch(ctx, s, batch, insert)
 	if err != nil {
-		return nil, nil, fmt.Errorf("postgres: claim a batch: %w", err)
+		return nil, nil, fmt.Errorf("postgres: claim batch: %w", err)
 	}
 	return batchTx, duplicates, nil
 }

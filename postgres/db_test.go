@@ -176,7 +176,7 @@ func TestDB(t *testing.T) {
 			})
 		}
 
-		require.ErrorContains(t, deliver(0), "beside its transaction")
+		require.ErrorContains(t, deliver(0), "from outside the transaction being rolled back")
 		require.NoError(t, deliver(1))
 
 		b.requireEffects(t, map[string]int{"beside": 1})

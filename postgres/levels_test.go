@@ -69,7 +69,7 @@ func TestWithIsolation(t *testing.T) {
 
 		_, err := setup(t, postgres.WithIsolation(pgx.Serializable, ""))
 
-		require.ErrorContains(t, err, "subscriber ID is empty")
+		require.ErrorContains(t, err, "subscriber IDs must not be empty")
 	})
 
 	t.Run("LogsASubscriberThatDoesNotExist", func(t *testing.T) {

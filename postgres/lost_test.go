@@ -41,7 +41,7 @@ func TestOpenRestoresTheFunctionOfParking(t *testing.T) {
 	t.Parallel()
 	b, log := withoutGate(t), &logtest.Log{}
 	_, err := parking.New(t.Context(), b.Store)
-	require.ErrorContains(t, err, "the function of parking is missing; run parking.Migrate")
+	require.ErrorContains(t, err, "the SQL function that parking needs is missing; run parking.Migrate")
 	// A reader must not get the payloads of parked events by the repair.
 	b.exec(t, "grant select on {schema}.idempotency_produced_message to pg_monitor")
 	writer, err := b.pool.Begin(t.Context())
@@ -61,7 +61,7 @@ func TestOpenRestoresTheFunctionOfParking(t *testing.T) {
 
 	require.Equal(t, make([]error, 3), errs)
 	require.NotEmpty(t, log.All())
-	require.Equal(t, log.All(), log.With("restored the missing function"))
+	require.Equal(t, log.All(), log.With("recreated the SQL function"))
 	_, err = parking.New(t.Context(), b.Store)
 	require.NoError(t, err)
 	var mayRead bool
@@ -76,7 +76,7 @@ func TestOpenStartsIfItMayNotRestoreTheFunction(t *testing.T) {
 	_, err := postgres.Open(t.Context(), b.poolOfAnotherRole(t), postgres.WithSchema(b.schema), postgres.RequireLatest(), postgres.WithLogger(log.Logger()))
 
 	require.NoError(t, err)
-	require.Len(t, log.With("was not restored", "permission denied"), 1)
+	require.Len(t, log.With("couldn't be recreated", "permission denied"), 1)
 }
 
 func TestHandlerStartsBesideASchemaThatItCannotRead(t *testing.T) {

@@ -90,7 +90,7 @@ func (m *member) handleInterruption(callerCtx context.Context, timeout time.Dura
 	}
 
 	m.recordTimeout(timeout)
-	return fmt.Errorf("no answer; check its database: %w", cause)
+	return fmt.Errorf("the shard's database didn't respond in time: %w", cause)
 }
 
 // runRequest opens the shard if necessary and runs the request. It turns a panic into an error,

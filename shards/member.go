@@ -69,7 +69,7 @@ func (m *member) get(ctx context.Context) (Shard, error) {
 		return nil, fmt.Errorf("open: %w", err)
 	}
 	if shard == nil {
-		return nil, errors.New("open returned nil; return a store or an error")
+		return nil, errors.New("the open function passed to NewLazy returned neither a store nor an error")
 	}
 
 	m.shard.Store(&shard)

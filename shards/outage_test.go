@@ -63,7 +63,8 @@ func TestSilentShardHidesNoOther(t *testing.T) {
 		page := look()
 
 		require.Less(t, time.Since(began), 4*time.Second, "on the test's own clock")
-		for _, part := range []string{"out of paper", "<svg", "failed events: shard &#34;absent&#34;: no answer"} {
+		const timedOut = "failed events: shard &#34;absent&#34;: the shard&#39;s database didn&#39;t respond in time"
+		for _, part := range []string{"out of paper", "<svg", timedOut} {
 			require.Contains(t, page, part)
 		}
 		_, err := store.Failed(t.Context(), "healthy/2", 1)
@@ -163,5 +164,5 @@ func TestMistakesOfOpenBecomeErrors(t *testing.T) {
 	_, err = store.Stats(t.Context())
 
 	require.ErrorContains(t, err, `shard "acme": panic: no address`)
-	require.ErrorContains(t, err, `shard "globex": open returned nil`)
+	require.ErrorContains(t, err, `shard "globex": the open function passed to NewLazy returned neither`)
 }

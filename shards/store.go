@@ -52,7 +52,7 @@ func New(shards map[string]Shard, shard func(id string) string) (*Store, error) 
 	for _, name := range s.names {
 		store := shards[name]
 		if store == nil {
-			err = errors.Join(err, fmt.Errorf("shard %q is nil", name))
+			err = errors.Join(err, fmt.Errorf("shard %q must not be nil", name))
 		}
 		s.members[name].shard.Store(&store)
 	}
@@ -79,7 +79,7 @@ func NewLazy(
 
 	err := s.validate()
 	if open == nil {
-		err = errors.Join(err, errors.New("open is nil"))
+		err = errors.Join(err, errors.New("the open function must not be nil"))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("shards: NewLazy: %w", err)
@@ -99,10 +99,10 @@ func newStore(names []string, open func(context.Context, string) (Shard, error),
 func (s *Store) validate() error {
 	var err error
 	if len(s.names) == 0 {
-		err = errors.New("no shards; add one for each database")
+		err = errors.New("at least one shard is required")
 	}
 	if s.nameOf == nil {
-		err = errors.Join(err, errors.New("the function is nil"))
+		err = errors.Join(err, errors.New("the shard function must not be nil"))
 	}
 	return err
 }
@@ -167,7 +167,8 @@ func (s *Store) hasShardFor(id string) bool {
 func (s *Store) member(name string) (*member, error) {
 	m := s.members[name]
 	if m == nil {
-		return nil, fmt.Errorf("%w: shard %q does not exist; add it to the store", idempotency.ErrSetup, name)
+		return nil, fmt.Errorf("%w: unknown shard %q; add it to the shards passed to shards.New or shards.NewLazy",
+			idempotency.ErrSetup, name)
 	}
 	return m, nil
 }

@@ -128,5 +128,5 @@ func TestNewRefusesMistakes(t *testing.T) {
 
 	_, err := shards.New(map[string]shards.Shard{"acme": nil}, nil)
 
-	require.EqualError(t, err, "shards: New: the function is nil\nshard \"acme\" is nil")
+	require.EqualError(t, err, "shards: New: the shard function must not be nil\nshard \"acme\" must not be nil")
 }

@@ -21,13 +21,14 @@ func (s *Store) ClaimBatch(
 ) (idempotency.Tx, []*idempotency.Record, error) {
 	if s.parts.Tables.Sharding != nil {
 		return nil, nil, fmt.Errorf(
-			"sqlstore: %w: events with a shard key may be on different shards; use an ordinary handler",
+			"sqlstore: %w: can't process events in batches when the store uses WithShardKey, "+
+				"because they may belong to different shards; use a regular handler instead of a batch handler",
 			errors.ErrUnsupported)
 	}
 
 	result, err := s.insertBatchWithoutGapLock(ctx, batch)
 	if err != nil {
-		return nil, nil, fmt.Errorf("sqlstore: claim a batch: %w", err)
+		return nil, nil, fmt.Errorf("sqlstore: claim batch: %w", err)
 	}
 	return result.tx, result.duplicates, nil
 }

@@ -14,7 +14,8 @@ import (
 // executed, but is analyzed as SQL that may read, write and end the transaction.
 const worstCaseSQL = "call; end"
 
-var errOtherEvent = fmt.Errorf("%w: this sql.Conn belongs to another event; get a new one in each handler",
+var errOtherEvent = fmt.Errorf("%w: this sql.Conn belongs to another event; "+
+	"get a new Conn each time the handler runs",
 	idempotency.ErrTxEnded)
 
 // conn is a [driver.Conn] that forwards statements instead of talking to a server. The context of

@@ -105,8 +105,8 @@ func (c *Config) NamedLevels() (map[string]sql.IsolationLevel, error) {
 	supported := []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable}
 	for _, level := range *c.levels {
 		if !slices.Contains(supported, level) {
-			return nil, fmt.Errorf("%w: WithIsolation: the level is not supported; "+
-				"name Read Committed, Repeatable Read or Serializable", idempotency.ErrSetup)
+			return nil, fmt.Errorf("%w: WithIsolation: unsupported isolation level; "+
+				"use Read Committed, Repeatable Read or Serializable", idempotency.ErrSetup)
 		}
 	}
 	return *c.levels, nil
@@ -137,7 +137,7 @@ func (c *Config) CheckSubscriberIDs() error {
 	if c.optionWithEmptyID == "" {
 		return nil
 	}
-	return fmt.Errorf("%w: %s: a subscriber ID is empty; for all subscribers, give no ID",
+	return fmt.Errorf("%w: %s: subscriber IDs must not be empty; to apply the option to all subscribers, omit the IDs",
 		idempotency.ErrSetup, c.optionWithEmptyID)
 }
 

@@ -53,7 +53,7 @@ func EncodeMetadata(msg *message.Message) []byte {
 func DecodeMetadata(data []byte, msg *message.Message) error {
 	var stored metadata
 	if err := json.Unmarshal(data, &stored); err != nil {
-		return fmt.Errorf("metadata of a stored message: %w", err)
+		return fmt.Errorf("decode stored message metadata: %w", err)
 	}
 
 	maps.Copy(msg.Metadata, stored.Text)

@@ -56,13 +56,13 @@ func (p Placeholders) Fill(statement string, required ...string) (string, error)
 
 	for _, placeholder := range placeholderPattern.FindAllString(filled, -1) {
 		if placeholder != schemaPlaceholder && placeholder != shardKeyPlaceholder {
-			return "", fmt.Errorf("unknown mark %s in this statement of the library: %s", placeholder, statement)
+			return "", fmt.Errorf("unknown placeholder %s in internal SQL statement: %s", placeholder, statement)
 		}
 	}
 
 	for _, name := range required {
 		if !hasPlaceholder(statement, name) {
-			return "", fmt.Errorf("missing mark {%s} in this statement of the library: %s", name, statement)
+			return "", fmt.Errorf("missing placeholder {%s} in internal SQL statement: %s", name, statement)
 		}
 	}
 	return filled, nil

@@ -26,10 +26,10 @@ func TestMarksLeaveOtherBracesAlone(t *testing.T) {
 func TestWrongMarksAreErrors(t *testing.T) {
 	t.Parallel()
 	for statement, want := range map[string]string{
-		"where a":                    "missing mark {onShard}",
-		"where {onShard}{byts a}":    "unknown mark {byts a}",
-		"where {onShard}{broken}":    "unknown mark {unknown}",
-		"where {onShard}{bytes {a}}": "unknown mark {a}",
+		"where a":                    "missing placeholder {onShard}",
+		"where {onShard}{byts a}":    "unknown placeholder {byts a}",
+		"where {onShard}{broken}":    "unknown placeholder {unknown}",
+		"where {onShard}{bytes {a}}": "unknown placeholder {a}",
 	} {
 		_, err := build(&tables.Tables{}, statement, "onShard")
 

@@ -65,10 +65,12 @@ func (s *Sharding) Suffix(msg *message.Message) (string, error) {
 
 	shardKey := (*s.ShardKey)(msg)
 	if shardKey == "" {
-		return "", errors.New("the function of WithShardKey found none; set it in the producer")
+		return "", errors.New("the WithShardKey callback returned an empty string; " +
+			"make sure the producer sets the shard key")
 	}
 	if len(shardKey) > maxShardKeyLength {
-		return "", fmt.Errorf("it has %d bytes; the limit is %d", len(shardKey), maxShardKeyLength)
+		return "", fmt.Errorf("the shard key is %d bytes long, but the limit is %d",
+			len(shardKey), maxShardKeyLength)
 	}
 
 	if s.Vindex == "hash" {
@@ -76,7 +78,7 @@ func (s *Sharding) Suffix(msg *message.Message) (string, error) {
 		shardKey = toUnsigned(shardKey)
 	}
 	if slices.Contains(numericVindexes, s.Vindex) && !isCanonicalUint(shardKey) {
-		return "", fmt.Errorf("a vindex of type %s cannot take %q; "+
+		return "", fmt.Errorf("a %s vindex doesn't accept shard key %q; "+
 			"use a decimal number without leading zeros", s.Vindex, shardKey)
 	}
 

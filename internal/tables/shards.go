@@ -36,7 +36,7 @@ func (t *Tables) EachShard(ctx context.Context, do func(shard *Tables) error) er
 	// The list isn't cached, because shards can be split or merged at any time.
 	names, err := t.listShards(ctx, keyspace)
 	if err != nil {
-		return WrapError("list the shards of "+keyspace, err)
+		return WrapError("list shards in keyspace "+keyspace, err)
 	}
 
 	var errs error
@@ -62,7 +62,7 @@ func (t *Tables) EachShardQueued(ctx context.Context, do func(shard *Tables) err
 		return err
 	})
 	if err != nil {
-		return WrapError("list the shards of "+keyspace, err)
+		return WrapError("list shards in keyspace "+keyspace, err)
 	}
 
 	errs := make([]error, len(names))
@@ -111,7 +111,7 @@ func (t *Tables) listShards(ctx context.Context, keyspace string) ([]string, err
 		return !strings.HasPrefix(name, keyspace+"/")
 	})
 	if len(names) == 0 {
-		return nil, errors.New("vtgate knows none")
+		return nil, errors.New("vtgate reported no shards")
 	}
 	return names, nil
 }

@@ -76,7 +76,7 @@ func (t Timestamp) Scan(value any) error {
 	case []byte:
 		*t.To, err = parseTime(string(value))
 	default:
-		return fmt.Errorf("a time is a %T", value)
+		return fmt.Errorf("can't scan %T into a timestamp", value)
 	}
 	return err
 }
@@ -108,7 +108,7 @@ func (b Bytes) Scan(value any) error {
 		// Copy the bytes, because the driver reuses its buffer.
 		*b.To = append([]byte{}, value...)
 	default:
-		return fmt.Errorf("bytes are a %T", value)
+		return fmt.Errorf("can't scan %T into a byte slice", value)
 	}
 	return err
 }

@@ -16,7 +16,8 @@ import (
 const StreamResults = "set autocommit = 1, workload = 'olap'"
 
 // ErrClaimLost means that vtgate has rolled back an event's transaction.
-var ErrClaimLost = errors.New("vtgate has lost the claim, because of a timeout, a restart or resharding")
+var ErrClaimLost = errors.New("vtgate rolled back the event's transaction and its claim, " +
+	"probably because of a timeout, a restart or resharding")
 
 // Vitess is the dialect for MySQL behind vtgate, the Vitess proxy. Settings there last for the
 // whole session rather than one transaction, so code that changes them must call
@@ -60,8 +61,8 @@ func FindVitess(ctx context.Context, db *sql.DB) (Vitess, bool, error) {
 	}
 
 	if !acceptsSettings {
-		return Vitess{}, false, fmt.Errorf("%w: vtgate would ignore isolation levels; "+
-			"start it with --enable-system-settings", idempotency.ErrSetup)
+		return Vitess{}, false, fmt.Errorf("%w: vtgate has system settings disabled, "+
+			"so it would ignore isolation levels; start vtgate with --enable-system-settings", idempotency.ErrSetup)
 	}
 	if workload == "" {
 		workload = "unspecified"

@@ -183,7 +183,7 @@ func (l Limit) take(ctx context.Context, usage Usage) error {
 }
 
 func poolExhaustedError(size int) error {
-	return fmt.Errorf("%w: no connection became free within %v; "+
-		"let the pool open more than %d, one for each message in flight and one more",
+	return fmt.Errorf("%w: timed out after %v waiting for a free database connection; "+
+		"increase the pool size (currently %d), allowing one connection per in-flight message plus one spare",
 		idempotency.ErrSetup, maxWait, size)
 }

@@ -46,7 +46,7 @@ func TestAcquire(t *testing.T) {
 			_, err = conns.AcquireOrFail(t.Context(), limit, usage, connect)
 
 			require.ErrorIs(t, err, idempotency.ErrSetup)
-			require.ErrorContains(t, err, "let the pool open more than 1, one for each message in flight and one more")
+			require.ErrorContains(t, err, "increase the pool size (currently 1), allowing one connection per in-flight message")
 			require.Equal(t, 10*time.Second, time.Since(began))
 			limit.Release()
 			_, err = conns.AcquireOrFail(t.Context(), limit, usage, connect)

@@ -8,8 +8,9 @@ import (
 )
 
 var (
-	errInterrupted = fmt.Errorf("a statement or transaction of the handler was cut off: %w", context.Canceled)
-	errLeftOpen    = errors.New("the handler left a transaction open; call Commit or Rollback")
+	errInterrupted = fmt.Errorf("can't commit the event "+
+		"because one of the handler's statements or transactions was interrupted: %w", context.Canceled)
+	errLeftOpen = errors.New("the handler left a transaction open; call Commit or Rollback")
 )
 
 // BeforeCommit returns an error if the transaction must not commit even though the handler

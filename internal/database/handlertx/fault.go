@@ -52,7 +52,7 @@ func (s *Session) Explain(err error) error {
 		return err
 	}
 
-	explained := fmt.Errorf("%s; %s: %w; then: %w",
+	explained := fmt.Errorf("%s; %s; ignored error: %w; resulting error: %w",
 		ignoredErrorText, cmp.Or(s.advice, adviceUseOption), s.lastFailure, err)
 
 	// An outage or a missing table says nothing about the event. Any other server error means that

@@ -11,10 +11,11 @@ import (
 )
 
 var (
-	errRestart   = errors.New("the handler needs another isolation level; return this error, and it runs again")
+	errRestart = errors.New("the handler needs a different isolation level; " +
+		"return this error, and the middleware will rerun the handler at that level")
 	errTwoLevels = refusal{
-		error: errors.New("BeginTx: one event cannot have two isolation levels; " +
-			"name the higher one with WithIsolation"),
+		error: errors.New("BeginTx: transactions within one event can't use different isolation levels; " +
+			"use WithIsolation to run this handler at the higher level"),
 	}
 )
 
@@ -131,7 +132,8 @@ func (e *EventTx) restartAtLocked(level sql.IsolationLevel) error {
 	if !hasRestartedBefore {
 		text := logs.RecordMistake(logs.GuessedSerializable,
 			"idempotency: events now run as Serializable, which can repeat and deadlock their handler; "+
-				"name its level with WithIsolation, see docs/guides/one-transaction.md#isolation-levels")
+				"the handler can't run at the pool's default isolation level, "+
+				"so set its level explicitly with WithIsolation (see docs/guides/one-transaction.md#isolation-levels)")
 		logs.To(e.logger).Error(text, "subscriber", e.key.SubscriberID)
 	}
 

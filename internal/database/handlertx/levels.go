@@ -100,7 +100,8 @@ func (e *EventTx) resolveLevelLocked(requested sql.IsolationLevel) (sql.Isolatio
 	}
 
 	if requested > e.Level {
-		err := fmt.Errorf("BeginTx asks for %s, but subscriber %q runs at %s; raise its level with WithIsolation",
+		err := fmt.Errorf("BeginTx requested isolation level %s, but subscriber %q runs at %s; "+
+			"use WithIsolation to raise the subscriber's level",
 			requested, e.key.SubscriberID, e.Level)
 		return sql.LevelDefault, refusal{error: err}
 	}

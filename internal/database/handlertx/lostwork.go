@@ -16,7 +16,8 @@ import (
 // silently missing. The event therefore remembers these errors, and either fails or logs them
 // before it commits.
 
-const refusalAdvice = "fix what the error names, and return such errors from the handler"
+const refusalAdvice = "the event may be missing writes, " +
+	"so fix the logged error and make the handler return errors instead of ignoring them"
 
 // lostWork records the ways in which the handler's work may be incomplete.
 type lostWork struct {
@@ -82,9 +83,10 @@ func (e *EventTx) noteLostWorkLocked(ctx context.Context, from Source, err error
 
 	case state == sqlstate.InFailedTransaction:
 		if e.isAbortedByOtherLocked(from) {
-			e.noteRefusalLocked(fmt.Errorf("a statement beside this one has failed; "+
-				"roll back a failed transaction before the next statement, "+
-				"and use WithStatementRollback to carry on after a statement on store.DB() is rejected: %w", err))
+			e.noteRefusalLocked(fmt.Errorf("an earlier statement failed and aborted the event's transaction; "+
+				"if that statement ran in a transaction that the handler began, roll back before running others; "+
+				"if it ran on store.DB(), "+
+				"use WithStatementRollback to continue after PostgreSQL rejects its data: %w", err))
 		}
 
 	case state != "":
@@ -136,7 +138,8 @@ func (e *EventTx) logLostWorkLocked(ctx context.Context) {
 	if e.lostWork.hasUndoneCommitted {
 		log.ErrorContext(ctx, logs.RecordMistake(logs.OverlappingTx,
 			"idempotency: a rollback also undid a committed transaction inside it; "+
-				"end one transaction before the next begins"))
+				"the inner transaction's writes are lost, because a handler's transactions are nested savepoints, "+
+				"so finish each transaction before beginning the next"))
 	}
 	if e.lostWork.firstRefusal != nil {
 		text := fmt.Sprintf("idempotency: %s; %s", logs.RefusedStatement, refusalAdvice)

@@ -15,11 +15,13 @@ import (
 
 var (
 	errOverlap = refusal{
-		error: errors.New("two transactions of one event got in each other's way; run them one after the other"),
+		error: errors.New("the handler began two overlapping transactions that interfere with each other; " +
+			"commit or roll back each transaction before beginning the next"),
 	}
-	errWritesUndone = errors.New("a rollback undid writes or messages that were made beside its transaction; " +
-		"run those statements on the transaction instead of store.DB() and publish after it ends, " +
-		"or use WithStatementRollback instead if the transaction is only there to survive a SQL error")
+	errWritesUndone = errors.New("a rollback undid writes or messages from outside the transaction being rolled back; " +
+		"after the handler begins a transaction, run statements on that transaction instead of store.DB(), " +
+		"and don't publish until it ends; " +
+		"if you only use the transaction to recover from a SQL error, replace it with WithStatementRollback")
 )
 
 // nestedSavepoint is a savepoint that the handler created with its own SQL inside a [Savepoint], as

@@ -21,8 +21,9 @@ var (
 	// as SQL.
 	ErrEnded = fmt.Errorf("%w: %w", idempotency.ErrTxEnded, ErrRefused)
 
-	errHandlerReturned = fmt.Errorf("%w: the handler has returned", idempotency.ErrTxEnded)
-	errRolledBack      = errors.New("a failed statement has rolled back the transaction; return its error")
+	errHandlerReturned = fmt.Errorf("%w: the event's handler has already returned", idempotency.ErrTxEnded)
+	errRolledBack      = errors.New("an earlier statement failed and rolled back the event's transaction; " +
+		"return that statement's error from the handler")
 )
 
 // Session runs a handler's statements one at a time and remembers how they failed. Handlers may

@@ -112,7 +112,8 @@ func (e *EventTx) admitLocked(stmt statement) error {
 	}
 
 	if verb := stmt.effects.Commits; verb != "" {
-		return refusal{error: fmt.Errorf("%s commits the transaction on MySQL; execute it outside of handlers", verb)}
+		return refusal{error: fmt.Errorf("%s isn't allowed in a handler "+
+			"because it would implicitly commit the event's transaction on MySQL; run it outside the handler", verb)}
 	}
 
 	if e.readsSnapshotLocked(stmt) && e.snapshot.isTooOldFor(savepoint) {

@@ -30,8 +30,8 @@ const (
 type advice string
 
 const (
-	adviceUseOption advice = "return the error, run the statement on a savepoint of its own, " +
-		"or use WithStatementRollback to carry on after PostgreSQL rejects data written through store.DB()"
+	adviceUseOption advice = "return the error, wrap the statement in a savepoint, " +
+		"or use WithStatementRollback to continue after PostgreSQL rejects data written through store.DB()"
 
 	adviceNotData advice = "return the error, " +
 		"since WithStatementRollback undoes a statement only if PostgreSQL rejected its data"

@@ -41,7 +41,8 @@ func (e *EventTx) Withdraw(ctx context.Context, store ClaimStore) error {
 		}
 		e.committedClaims = e.committedClaims[1:]
 	}
-	return fmt.Errorf("%w: a replay repeats what the handler wrote before its commit", idempotency.ErrTxEnded)
+	return fmt.Errorf("%w: replaying the event will repeat the writes that the handler already committed",
+		idempotency.ErrTxEnded)
 }
 
 func (e *EventTx) findCommittedClaims(ctx context.Context, store ClaimStore) error {
@@ -101,6 +102,7 @@ func notForgottenError(cause error) error {
 		cause = fmt.Errorf("%w: %w", fault.ErrUnsettled, cause)
 	}
 
-	return fmt.Errorf("%w: the event counts as processed; delete its claim with Forget before a replay: %w",
+	return fmt.Errorf("%w: the event counts as processed because its claim couldn't be deleted; "+
+		"call Forget or run idempotency forget before replaying the event, or it will be skipped as a duplicate: %w",
 		idempotency.ErrTxEnded, cause)
 }

@@ -59,7 +59,8 @@ func Explain(err error) error {
 	text, ok := vitessText(err)
 	if ok && strings.Contains(text, secondShardText) && Fault(err) == handler {
 		return fmt.Errorf("the handler used a second shard or keyspace; "+
-			"use only rows on the shard of its claim: %w", err)
+			"keep all its queries on the shard that holds the event's claim "+
+			"(see docs/guides/vitess.md#keep-each-event-on-one-shard): %w", err)
 	}
 	return err
 }

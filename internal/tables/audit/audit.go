@@ -89,7 +89,7 @@ func (t *Table) HasOld(ctx context.Context, subscriberID string, olderThan time.
 	err := t.tables.Write(ctx, func(conn tables.Conn) error {
 		return conn.Scan(ctx, t.anyOldChange, []any{subscriberID, olderThan.Seconds()}, &count)
 	})
-	return count > 0, tables.WrapError("read the record of changes", ignoreInaccessibleTable(err))
+	return count > 0, tables.WrapError("read audit log", ignoreInaccessibleTable(err))
 }
 
 // Purge deletes a subscriber's old changes. On MySQL it works in batches, because Vitess and Galera
@@ -103,7 +103,7 @@ func (t *Table) Purge(ctx context.Context, subscriberID string, olderThan time.D
 			return err
 		})
 		if err != nil {
-			return tables.WrapError("purge the record of changes", ignoreInaccessibleTable(err))
+			return tables.WrapError("purge audit log", ignoreInaccessibleTable(err))
 		}
 		if deleted <= 0 {
 			return nil
@@ -129,7 +129,7 @@ func (t *Table) queryChanges(ctx context.Context, query, id string, limit int) (
 		changes = append(changes, change)
 		return nil
 	}))
-	return changes, tables.WrapError("read the record of changes", ignoreInaccessibleTable(err))
+	return changes, tables.WrapError("read audit log", ignoreInaccessibleTable(err))
 }
 
 // ignoreInaccessibleTable returns nil if err means that the table doesn't exist or that the role

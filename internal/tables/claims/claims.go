@@ -108,7 +108,7 @@ var ErrPurged = errors.New("the claim was purged while it was being read")
 // unchanged.
 func WrapInvalidKey(err error) error {
 	if sqlstate.IsDataException(err) {
-		return fmt.Errorf("%w: the database cannot store it: %w", idempotency.ErrInvalidKey, err)
+		return fmt.Errorf("%w: the database can't store this ID: %w", idempotency.ErrInvalidKey, err)
 	}
 	return err
 }

@@ -80,8 +80,10 @@ func (t *Table) WarnOfHotRows(ctx context.Context, inFlight int, queryRow func(q
 	if detector.contendedSamples == samplesBeforeWarning {
 		detector.hasWarned = true
 
-		const warning = "idempotency: most events wait for the same rows, which slows down all events; " +
-			"write them in batches, see docs/guides/batches.md, or give this handler at most 4 events at once"
+		const warning = "idempotency: most events wait for the same rows, " +
+			"and the lock contention is slowing down all events; " +
+			"switch the handler that runs the logged statement to batches (see docs/guides/batches.md), " +
+			"or limit it to 4 concurrent events"
 		t.tables.Log(ctx).WarnContext(ctx, warning, "statement", sample.statement, "waiting", sample.waiting)
 	}
 }

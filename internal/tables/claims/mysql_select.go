@@ -40,7 +40,7 @@ func (t *Table) InsertAndSelect(
 	}
 	if errors.Is(err, sql.ErrNoRows) {
 		// Callers would take this error to mean a duplicate.
-		return Claimed{}, errors.New("the query after the claim returned no row")
+		return Claimed{}, errors.New("the query sent along with the event's claim returned no rows")
 	}
 	if err != nil {
 		return Claimed{}, err

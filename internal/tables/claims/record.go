@@ -18,7 +18,7 @@ func (t *Table) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.R
 		record, _, err = ReadRecord(rows, key)
 		return err
 	})
-	return record, tables.WrapError("look up an event", err)
+	return record, tables.WrapError("look up event", err)
 }
 
 // ReadRecord builds a record from the result of [Statements.Record], which joins a claim with its

@@ -31,8 +31,9 @@ func (t *Table) SelfWait(ctx context.Context, mark string, usage conns.Usage) er
 		return nil
 	}
 
-	return fmt.Errorf("%q waits for a lock of the event's own transaction, whose last statement was %q; "+
-		"execute both in the transaction, for example with the store's DB()", blocked.statement, blocked.blockedBy)
+	return fmt.Errorf("statement %q is waiting for a lock held by the event's own transaction, "+
+		"whose last statement was %q; run both statements in the event's transaction, for example through store.DB()",
+		blocked.statement, blocked.blockedBy)
 }
 
 // blockedSession describes a session that is waiting for a lock held by an event's transaction.

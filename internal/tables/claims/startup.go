@@ -73,5 +73,5 @@ func (t *Table) HasAny(ctx context.Context, schema, subscriberID string) (bool, 
 	fillSchema := tables.In(schema)
 
 	topics, err := t.tables.ReadStrings(ctx, fillSchema(query), subscriberID)
-	return len(topics) > 0, tables.WrapError("look for a subscriber's claims", err)
+	return len(topics) > 0, tables.WrapError("check for existing claims", err)
 }

@@ -22,7 +22,7 @@ const (
 
 // ForgetFailure implements [idempotency.FailureLog].
 func (t *Table) ForgetFailure(ctx context.Context, key idempotency.Key) (existed bool, err error) {
-	const action = "forget why an event failed"
+	const action = "clear the reason the event failed"
 
 	hasTable, err := t.Exists(ctx)
 	if err != nil {
@@ -52,7 +52,7 @@ func (t *Table) ForgetIn(ctx context.Context, conn tables.Conn, key idempotency.
 
 // Purge deletes a subscriber's failures that are older than the given age.
 func (t *Table) Purge(ctx context.Context, subscriberID string, olderThan time.Duration) error {
-	const action = "purge errors"
+	const action = "purge failure records"
 
 	exists, err := t.Exists(ctx)
 	if err != nil {

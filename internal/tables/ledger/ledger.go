@@ -105,7 +105,7 @@ func (t *Table) tryBegin(ctx context.Context, c idempotency.CallIntent) (*idempo
 		record = &idempotency.CallRecord{}
 		return conn.Scan(ctx, t.Statements.readCall, []any{c.Name, c.Key}, callColumns(record)...)
 	})
-	return record, tables.WrapError("begin a call", err)
+	return record, tables.WrapError("record call attempt", err)
 }
 
 // saveIntent tries to make c.Holder the call's holder, and reports whether it succeeded.
@@ -127,7 +127,7 @@ func (t *Table) saveIntent(ctx context.Context, conn tables.Conn, c idempotency.
 
 // EndCall implements [idempotency.CallLedger].
 func (t *Table) EndCall(ctx context.Context, c idempotency.CallIntent, answer []byte) ([]byte, error) {
-	const action = "end a call"
+	const action = "record call outcome"
 
 	if answer == nil {
 		return nil, tables.WrapError(action, t.deleteUnexecuted(ctx, c))

@@ -31,7 +31,7 @@ func (t *Table) OpenCalls(
 
 // LookupCall implements [idempotency.Operator]. It returns nil if there is no such call.
 func (t *Table) LookupCall(ctx context.Context, id idempotency.CallID) (*idempotency.CallRecord, error) {
-	const action = "look up a call"
+	const action = "look up call"
 
 	var record *idempotency.CallRecord
 	err := t.readFirstRow(ctx, t.Statements.readCall, id, func(rows *sql.Rows) error {
@@ -53,10 +53,10 @@ func (t *Table) LookupCall(ctx context.Context, id idempotency.CallID) (*idempot
 
 // AnswerCall implements [idempotency.Operator].
 func (t *Table) AnswerCall(ctx context.Context, id idempotency.CallID, answer []byte) (existed bool, err error) {
-	const action = "answer a call"
+	const action = "record call response"
 
 	if !json.Valid(answer) {
-		return false, tables.WrapError(action, errors.New("the answer is not JSON"))
+		return false, tables.WrapError(action, errors.New("the response isn't valid JSON"))
 	}
 
 	existed, err = t.changeRow(ctx, t.Statements.answerCallByHand, string(answer), id.Name, id.Key)
@@ -66,7 +66,7 @@ func (t *Table) AnswerCall(ctx context.Context, id idempotency.CallID, answer []
 // ForgetCall implements [idempotency.Operator].
 func (t *Table) ForgetCall(ctx context.Context, id idempotency.CallID) (deleted bool, err error) {
 	deleted, err = t.changeRow(ctx, t.Statements.forgetCall, id.Name, id.Key)
-	return deleted, tables.WrapError("forget a call", err)
+	return deleted, tables.WrapError("forget call", err)
 }
 
 // readFirstRow runs a query that takes a call's name and key, and calls scan if there's a row.

@@ -37,8 +37,9 @@ func RequireCitusTrigger(ctx context.Context, db *sql.DB, log *slog.Logger, tabl
 		return err
 	}
 	if state.isInUse && !state.hasTrigger {
-		return fmt.Errorf("%w: WithDelays: Citus commits table %s apart from your rows, "+
-			"so a crash can lose a delayed message; add the trigger from docs/guides/citus.md to that table",
+		return fmt.Errorf("%w: WithDelays: Citus commits table %s separately from your distributed tables, "+
+			"so a crash can lose a delayed message; add the two-phase commit trigger to that table "+
+			"(see docs/guides/citus.md#delayed-messages)",
 			idempotency.ErrSetup, table)
 	}
 
@@ -64,7 +65,8 @@ func inspectCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table strin
 	}
 	if err != nil {
 		log.ErrorContext(ctx,
-			"idempotency: cannot confirm that Citus commits this table with your rows; see docs/guides/citus.md",
+			"idempotency: can't check whether Citus commits this table atomically with your distributed tables; "+
+				"make sure the table has the two-phase commit trigger (see docs/guides/citus.md#setup)",
 			"table", table, "err", err)
 		return citusState{}, false, nil //nolint:nilerr // The check is optional, and its error has been logged.
 	}
@@ -80,18 +82,20 @@ func logCitusProblem(ctx context.Context, log *slog.Logger, state citusState, ta
 	case state.hasTrigger:
 		msg := logs.RecordMistake(logs.CitusTrigger,
 			"idempotency: the trigger for Citus fails each insert of this role; "+
-				"grant DELETE as in docs/guides/citus.md")
+				"grant the role DELETE on the table that the trigger deletes from (see docs/guides/citus.md#setup)")
 		log.ErrorContext(ctx, msg, "table", table)
 
 	case state.isInUse:
 		msg := logs.RecordMistake(logs.CitusTable, "idempotency: Citus commits this table apart from your rows, "+
-			"so a crash can repeat an event or lose a message; execute the statements of docs/guides/citus.md")
+			"so a crash can repeat an event or lose a message; "+
+			"add the two-phase commit trigger to this table (see docs/guides/citus.md#setup)")
 		log.ErrorContext(ctx, msg, "table", table)
 
 	default:
 		log.WarnContext(ctx,
-			"idempotency: Citus is installed; "+
-				"execute the statements of docs/guides/citus.md before you distribute a table",
+			"idempotency: Citus is installed; add the two-phase commit trigger to this table "+
+				"before you distribute any of your own, or a crash could repeat an event or lose a message "+
+				"(see docs/guides/citus.md#setup)",
 			"table", table)
 	}
 }

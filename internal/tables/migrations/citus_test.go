@@ -50,9 +50,9 @@ func TestCitusIsReportedByStores(t *testing.T) {
 		"DeletesNothing":   {replace + "'begin -- delete from idempotency_two_phase;\nreturn null; end'", commitsApart},
 		"NotManaged":       {"delete from pg_dist_partition where logicalrelid <> 'label'::regclass", commitsApart},
 		"OnlyWorkersSoFar": {drop + nodes + "insert into pg_dist_node values (0), (1)", commitsApart},
-		"OnlyInstalled":    {drop + nodes + "insert into pg_dist_node values (0)", "before you distribute a table"},
-		"NoGrant":          {revoke, "grant DELETE"},
-		"HiddenCatalogue":  {"revoke select on pg_dist_partition from public", "cannot confirm"},
+		"OnlyInstalled":    {drop + nodes + "insert into pg_dist_node values (0)", "before you distribute any of your own"},
+		"NoGrant":          {revoke, "grant the role DELETE"},
+		"HiddenCatalogue":  {"revoke select on pg_dist_partition from public", "can't check whether Citus"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -115,8 +115,8 @@ func TestCitusRefusesDelaysWithoutTheTrigger(t *testing.T) {
 func TestCitusAllowsDelaysUnlessItIsKnownToBeInUse(t *testing.T) {
 	t.Parallel()
 	for change, want := range map[string]string{
-		"delete from pg_dist_partition":                  "before you distribute a table",
-		"revoke select on pg_dist_partition from public": "cannot confirm",
+		"delete from pg_dist_partition":                  "before you distribute any of your own",
+		"revoke select on pg_dist_partition from public": "can't check whether Citus",
 	} {
 		s := newStandIn(t, "drop trigger two_phase on idempotency_outbox_delayed;"+change)
 		var log logtest.Log

@@ -36,7 +36,7 @@ func TestDelayedTableIsWrittenOnceAndOnlyOnRequest(t *testing.T) {
 		require.Equal(t, want, created)
 
 		config.AddOutboxWithDelays("Mail")
-		require.ErrorContains(t, WriteAll(dir, dialect, config), `invalid name "Mail"`)
+		require.ErrorContains(t, WriteAll(dir, dialect, config), `invalid outbox name "Mail"`)
 	}
 }
 

@@ -122,10 +122,10 @@ func TestWriteSaysWhatIsLeftToDo(t *testing.T) {
 		"BunInSQL":      {map[string]string{"1_a.up.sql": plainFile, "main.go": `import "github.com/uptrace/bun/migrate"`}, "AutoMigrator", false},
 		"Flyway":        {map[string]string{"V1__a.sql": plainFile}, "rename it to V2__idempotency.sql", true},
 		"Dbmate":        {map[string]string{"1_a.sql": "-- migrate:up\n" + plainFile}, "-- migrate:down", true},
-		"SQLMigrate":    {map[string]string{"1-a.sql": "-- +migrate Up\n" + plainFile}, `by "+migrate"`, true},
-		"Prisma":        {map[string]string{"1_a/migration.sql": plainFile}, "the name, the place", false},
-		"Liquibase":     {map[string]string{"changelog.xml": ""}, "check that it is applied", false},
-		"Unknown":       {map[string]string{"001_a.sql": plainFile}, "check that it is applied", true},
+		"SQLMigrate":    {map[string]string{"1-a.sql": "-- +migrate Up\n" + plainFile}, `with "+migrate"`, true},
+		"Prisma":        {map[string]string{"1_a/migration.sql": plainFile}, "name, location and header", false},
+		"Liquibase":     {map[string]string{"changelog.xml": ""}, "check that the tool applies it", false},
+		"Unknown":       {map[string]string{"001_a.sql": plainFile}, "check that the tool applies it", true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -224,8 +224,8 @@ func TestWriteAllRefusesMistakes(t *testing.T) {
 	var withOutbox tables.Config
 	withOutbox.AddOutbox("Mail")
 
-	require.ErrorContains(t, WriteAll(dir, nil, tables.Config{}), "the dialect is not set")
-	require.ErrorContains(t, WriteAll(dir, tables.MySQL{}, withOutbox), `invalid name "Mail"`)
+	require.ErrorContains(t, WriteAll(dir, nil, tables.Config{}), "dialect must not be nil")
+	require.ErrorContains(t, WriteAll(dir, tables.MySQL{}, withOutbox), `invalid outbox name "Mail"`)
 	require.ErrorContains(t, WriteAll(dir, tables.MySQL{}, tables.Config{ShardKey: new(func(*message.Message) string)}), "use Migrate")
 	require.NoDirExists(t, dir)
 }
@@ -234,7 +234,7 @@ func TestWriteAllRefusesMistakes(t *testing.T) {
 func TestMissingOutboxDoesNotOnlyPointAtTheFolder(t *testing.T) {
 	t.Parallel()
 
-	require.Regexp(t, "--outbox=NAME.* has applied that file before.* run outbox.Migrate", MissingOutboxError("idempotency_mail_outbox"))
+	require.Regexp(t, "--outbox=NAME.* has already been applied.* run outbox.Migrate", MissingOutboxError("idempotency_mail_outbox"))
 }
 
 // A leftover up migration would make the next run succeed without writing the down migration.

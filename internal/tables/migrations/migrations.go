@@ -41,9 +41,11 @@ func Migrate(ctx context.Context, dialect tables.Dialect, db *sql.DB, config tab
 		// The service may have lost its tables, but this isn't a warning because every new service
 		// also gets here once.
 		config.Log().InfoContext(ctx,
-			"idempotency: created an empty table of claims; if this service has run before with this library, "+
-				"its old events count as new and its parked events are missing, "+
-				"so stop it and see docs/troubleshooting.md",
+			"idempotency: created an empty table of claims; "+
+				"this is normal on first use, but if the service has used this library before, stop the service, "+
+				"because its parked events are missing "+
+				"and redelivered events will be processed again "+
+				"(see docs/troubleshooting.md#claims-are-missing-at-startup)",
 			"table", schemaPrefix+claimTable,
 			"other_schemas", cmp.Or(describeOtherSchemas(ctx, dialect, db, schemaPrefix), "none"))
 	}
@@ -150,7 +152,8 @@ func (s Set) migrateBestEffort(
 			return err
 		}
 		config.Log().ErrorContext(ctx,
-			"idempotency: tables were not updated, but still work; run Migrate as their owner",
+			"idempotency: tables were not updated, but still work; "+
+				"to finish upgrading the library's tables, run Migrate as the role that owns them",
 			"schema", withoutDot(schemaPrefix), "table", s.Table, "err", err)
 	}
 	return nil

@@ -128,7 +128,7 @@ func MySQLSchema(ctx context.Context, db *sql.DB, schema string) (string, error)
 			return "", err
 		}
 		if current == nil {
-			return "", fmt.Errorf("%w: the pool's address names no database; add one, or use WithSchema",
+			return "", fmt.Errorf("%w: the connection string doesn't specify a database; add one, or use WithSchema",
 				idempotency.ErrSetup)
 		}
 		schema = *current

@@ -17,7 +17,7 @@ const (
 	syncLogEverySecond  = 2
 )
 
-var errReadOnly = fmt.Errorf("%w: the server is read-only; connect to the primary", idempotency.ErrSetup)
+var errReadOnly = fmt.Errorf("%w: the database server is read-only; connect to the primary", idempotency.ErrSetup)
 
 // inspect implements [backend].
 func (mySQL) inspect(ctx context.Context, db *sql.DB, schema string) (storeInfo, error) {
@@ -127,19 +127,22 @@ func (s mySQLState) checkSettings(schemaPrefix string) error {
 		return errReadOnly
 	}
 	if !tables.IsOn(s.autocommit) {
-		return fmt.Errorf("%w: statements outside of transactions would never be committed; "+
-			"remove autocommit from the pool's address", idempotency.ErrSetup)
+		return fmt.Errorf("%w: autocommit is off, so statements outside a transaction would never be committed; "+
+			"remove the autocommit parameter from the connection string, or enable autocommit on the server",
+			idempotency.ErrSetup)
 	}
 	if s.nonInnoDBTables > 0 {
-		return fmt.Errorf("%w: only InnoDB has transactions; change the engine of the tables in database %s",
+		return fmt.Errorf("%w: some idempotency_ tables in database %s don't use InnoDB, "+
+			"which the library needs for transactions; convert them to InnoDB",
 			idempotency.ErrSetup, withoutDot(schemaPrefix))
 	}
 	if s.flushLogAtCommit == writeLogEverySecond || s.flushLogAtCommit == syncLogEverySecond {
-		return fmt.Errorf("%w: a crash of the server could lose commits; "+
-			"execute: set global innodb_flush_log_at_trx_commit = 1", idempotency.ErrSetup)
+		return fmt.Errorf("%w: the redo log isn't flushed on every commit, so a database crash could lose commits; "+
+			`run "set global innodb_flush_log_at_trx_commit = 1"`, idempotency.ErrSetup)
 	}
 	if s.isBinlogUnsynced {
-		return fmt.Errorf("%w: a crash of the server could lose commits; execute: set global sync_binlog = 1",
+		return fmt.Errorf("%w: the binary log isn't synced on every commit, so a database crash could lose commits; "+
+			`run "set global sync_binlog = 1"`,
 			idempotency.ErrSetup)
 	}
 	return nil
@@ -165,7 +168,8 @@ func (s mySQLState) checkWritable(ctx context.Context, conn *sql.Conn, info stor
 		return errReadOnly
 	}
 	if code == sqlstate.CannotLog {
-		return fmt.Errorf("%w: the server cannot log deletions; set binlog_format to ROW or MIXED: %w",
+		return fmt.Errorf("%w: the server can't write the library's DELETE statements to its binary log; "+
+			"set binlog_format to ROW or MIXED: %w",
 			idempotency.ErrSetup, err)
 	}
 	return err

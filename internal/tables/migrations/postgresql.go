@@ -49,8 +49,9 @@ func (p postgreSQL) migrate(ctx context.Context, db *sql.DB, set Set, schema str
 	}
 	if choice.hidden != "" {
 		p.log.WarnContext(ctx,
-			"idempotency: a new table will hide one further on in the search path; "+
-				"if this service used that one, name its schema with WithSchema",
+			"idempotency: a new table will hide one with the same name later in the search path; "+
+				"if this service was using the existing table, pass its schema to WithSchema, "+
+				"or the rows in it will be ignored",
 			"table", set.Table, "new", choice.schema.name, "hidden", choice.hidden)
 	}
 
@@ -205,7 +206,7 @@ func createTables(ctx context.Context, tx *sql.Tx, state catalogState, steps []s
 func buildIndexes(ctx context.Context, db *sql.DB, script string) error {
 	conn, err := conns.Acquire(ctx, nil, db.Conn)
 	if err != nil {
-		return fmt.Errorf("changing the tables takes two connections at once: %w", err)
+		return fmt.Errorf("acquire a second connection, which the migration needs to build indexes: %w", err)
 	}
 	defer func() { _ = conn.Close() }()
 

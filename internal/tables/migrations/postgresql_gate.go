@@ -39,13 +39,13 @@ func restoreGateFunction(ctx context.Context, t *tables.Tables, db *sql.DB) erro
 	}
 	if err != nil {
 		log.WarnContext(ctx,
-			"idempotency: the function of parking was not restored; "+
-				"if you use parking, run idempotency migrate as the owner of the tables",
+			"idempotency: the SQL function that parking needs is missing and couldn't be recreated; "+
+				"if you use parking, run idempotency migrate as the role that owns the tables",
 			"err", err)
 		return nil
 	}
-	log.WarnContext(ctx, "idempotency: restored the missing function of parking; "+
-		"keep your migration tool away from it, as docs/guides/orms.md shows")
+	log.WarnContext(ctx, "idempotency: recreated the SQL function that parking needs, which was missing; "+
+		"make sure your migration tool doesn't drop it (see docs/guides/orms.md#migrations-with-atlas-or-bun)")
 	return nil
 }
 

@@ -80,7 +80,9 @@ func (p postgreSQL) inspectSet(ctx context.Context, db *sql.DB, schema string, s
 			return catalogState{}, err
 		}
 		if err != nil {
-			p.log.ErrorContext(ctx, "idempotency: cannot confirm that the role may use all rows", "err", err)
+			p.log.ErrorContext(ctx, "idempotency: cannot confirm that the role may use all rows; "+
+				"if row-level security hides rows in the library's tables, events may be processed twice "+
+				"(see docs/reference/stores.md#row-level-security)", "err", err)
 		}
 	}
 	return state, nil
@@ -90,19 +92,19 @@ func (p postgreSQL) inspectSet(ctx context.Context, db *sql.DB, schema string, s
 // or is hidden by an earlier schema on the search path.
 func checkPostgreSQLSetup(state catalogState, choice schemaChoice, table string) error {
 	if state.isStandby {
-		return fmt.Errorf("%w: the server is a standby; "+
-			"connect to the primary, for example with target_session_attrs=read-write",
+		return fmt.Errorf("%w: the database server is a read-only standby; "+
+			"connect to the primary, for example by adding target_session_attrs=read-write to the connection string",
 			idempotency.ErrSetup)
 	}
 	if state.hasUnloggedTables {
-		return fmt.Errorf("%w: a crash of the server would empty unlogged tables; "+
-			"execute: alter table %s%s set logged",
+		return fmt.Errorf("%w: some of the library's tables are unlogged, so a database crash would empty them; "+
+			`run "alter table %s%s set logged", and do the same for any other unlogged idempotency_ table`,
 			idempotency.ErrSetup, state.schemaPrefix, table)
 	}
 	if choice.hidden != "" {
-		return fmt.Errorf("%w: %s is in schema %s, but %s comes first in the search path; "+
-			"choose one with WithSchema, or run Migrate only for a new service, "+
-			"because old events count as new in empty tables",
+		return fmt.Errorf("%w: table %s is in schema %s, but schema %s comes first in the search path; "+
+			"pass the right schema to WithSchema; run Migrate only for a new service, "+
+			"because it would create empty tables and redelivered events would be processed again",
 			idempotency.ErrSetup, table, choice.hidden, choice.schema.name)
 	}
 	return nil
@@ -155,7 +157,7 @@ func checkRowSecurity(ctx context.Context, db *sql.DB, schemaPrefix, table strin
 		return err
 	}
 
-	return fmt.Errorf("row-level security may keep role %s from some rows of %s%s on %s; "+
-		`add a policy with "using (true)", or execute: alter table %s%s disable row level security`,
+	return fmt.Errorf("row-level security may deny role %s access to some rows of %s%s in %s statements; "+
+		`add a "using (true)" policy for the role, or run "alter table %s%s disable row level security"`,
 		role, schemaPrefix, restrictedTable, command, schemaPrefix, restrictedTable)
 }

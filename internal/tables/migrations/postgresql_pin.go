@@ -33,13 +33,15 @@ func pinSchema(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table,
 	}
 	if err != nil {
 		msg := logs.RecordMistake(logs.MissingSchema,
-			"idempotency: a missing schema of the search path will hide the table once it exists; use WithSchema")
+			"idempotency: a missing schema of the search path will hide the table once it exists; "+
+				"if the skipped schema is created, the library will look for its tables there instead, "+
+				"so pass the table's current schema to WithSchema")
 		log.ErrorContext(ctx, msg, "err", err)
 		return nil
 	}
 
-	log.WarnContext(ctx, "idempotency: table is not in the schema that the search path names first, "+
-		"so tenants may share it; use WithSchema")
+	log.WarnContext(ctx, "idempotency: the table isn't in the first schema on the search path, "+
+		"so tenants may share it; set the schema explicitly with WithSchema")
 	return nil
 }
 

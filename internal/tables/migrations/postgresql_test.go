@@ -178,7 +178,7 @@ func TestMigrate(t *testing.T) {
 
 		cancel()
 
-		require.ErrorContains(t, <-done, "two connections")
+		require.ErrorContains(t, <-done, "second connection")
 	})
 
 	t.Run("NamesAreQuoted", func(t *testing.T) {

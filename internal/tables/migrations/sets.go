@@ -75,7 +75,8 @@ var validOutboxName = regexp.MustCompile(`^[a-z0-9_]{0,32}$`)
 // NamedOutbox returns the set for the outbox with the given name, or [Outbox] if the name is empty.
 func NamedOutbox(name string) (Set, error) {
 	if !validOutboxName.MatchString(name) {
-		return Set{}, fmt.Errorf("%w: invalid name %q; use up to 32 of a-z, 0-9 and _", idempotency.ErrSetup, name)
+		return Set{}, fmt.Errorf("%w: invalid outbox name %q; "+
+			"use at most 32 lowercase letters, digits and underscores", idempotency.ErrSetup, name)
 	}
 
 	set := Outbox

@@ -39,9 +39,9 @@ func TestEachFolderHasEachStep(t *testing.T) {
 func TestWrongStepsAreErrors(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]string{
-		"notes.sql":    "notes.sql has no version",
-		"1_twice.sql":  "has no version of its own",
-		"2_broken.sql": "2_broken.sql: unknown mark {parked}",
+		"notes.sql":    "notes.sql doesn't have a unique version",
+		"1_twice.sql":  "doesn't have a unique version number",
+		"2_broken.sql": "2_broken.sql: unknown placeholder {parked}",
 	} {
 		set := Parking
 		set.Files = fstest.MapFS{"parking/mysql/1_tables.sql": {}, "parking/mysql/" + name: {Data: []byte("drop table {parked};")}}

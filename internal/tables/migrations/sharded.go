@@ -19,8 +19,8 @@ const (
 	callTable = "idempotency_call"
 )
 
-var errNoShardKeyColumn = fmt.Errorf("%w: the tables were created without WithShardKey, "+
-	"so their claims have no shard; see docs/guides/vitess.md", idempotency.ErrSetup)
+var errNoShardKeyColumn = fmt.Errorf("%w: the library's tables were created without WithShardKey, "+
+	"so they have no shard_key column and can't be sharded (see docs/guides/vitess.md)", idempotency.ErrSetup)
 
 // findSharding returns how the store's tables are sharded on Vitess, or nil if they neither have
 // nor need a shard key. It returns an error if an event's rows wouldn't all end up on the same
@@ -30,7 +30,8 @@ func findSharding(
 ) (*tables.Sharding, error) {
 	if _, isMySQL := dialect.(tables.MySQL); !isMySQL {
 		if config.ShardKey != nil {
-			return nil, fmt.Errorf("%w: WithShardKey is for Vitess; remove it, or use the dialect MySQL",
+			return nil, fmt.Errorf("%w: WithShardKey is for Vitess and requires the MySQL dialect; "+
+				"remove the option, or use sqlstore.MySQL()",
 				idempotency.ErrSetup)
 		}
 		return nil, nil
@@ -143,7 +144,8 @@ func checkVSchema(ctx context.Context, db *sql.DB, schemaPrefix string) (vindex,
 	}
 
 	if len(problems) > 0 {
-		return vindex{}, fmt.Errorf("%w: in the sharded keyspace %s, %s; apply the VSchema of docs/guides/vitess.md",
+		return vindex{}, fmt.Errorf("%w: in sharded keyspace %s, %s; "+
+			"update the VSchema (see docs/guides/vitess.md#update-the-vschema)",
 			idempotency.ErrSetup, withoutDot(schemaPrefix), strings.Join(problems, ", "))
 	}
 	return claimVindex, nil
@@ -173,9 +175,9 @@ func vindexProblem(table string, actual, claimVindex vindex) string {
 
 	switch {
 	case actual.column != shardKeyColumn:
-		return table + " needs the vindex of your tables on shard_key"
+		return table + " needs a vindex on shard_key (the same vindex as your own tables)"
 	case strings.Contains(actual.kind, "lookup"):
-		return table + " needs a vindex that is not a lookup"
+		return table + " can't use a lookup vindex"
 	case actual != claimVindex:
 		return table + " needs the same vindex as " + claimTable
 	default:

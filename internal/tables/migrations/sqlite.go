@@ -72,9 +72,10 @@ func (sqlite) inspect(ctx context.Context, db *sql.DB, _ string) (storeInfo, err
 
 	isInMemory := path == ""
 	if isInMemory && db.Stats().MaxOpenConnections != 1 {
-		return storeInfo{}, fmt.Errorf("%w: an in-memory database needs a pool of one connection, because several "+
-			"would see different databases or, with cache=shared, lock each other out of tables; "+
-			"call db.SetMaxOpenConns(1) or use a file", idempotency.ErrSetup)
+		return storeInfo{}, fmt.Errorf("%w: an in-memory SQLite database needs a single-connection pool, "+
+			"because multiple connections would see different databases or, with cache=shared, "+
+			"lock each other out of tables; call db.SetMaxOpenConns(1) or use a database file",
+			idempotency.ErrSetup)
 	}
 
 	// Resolve symlinks where possible, so that different paths to the same file share an identity.

@@ -174,7 +174,8 @@ func (s Set) expandStep(template, concurrently string) string {
 }
 
 func stepVersionError(filePath string) error {
-	return fmt.Errorf("migration %s has no version of its own; begin its name with the next number", filePath)
+	return fmt.Errorf("migration %s doesn't have a unique version number; "+
+		"start its file name with the next unused number", filePath)
 }
 
 // renderStepsAfter returns executable SQL for each step that is newer than version.

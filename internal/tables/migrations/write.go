@@ -10,7 +10,8 @@ import (
 // WriteAll calls [Write] for the store, parking and every outbox named in config.
 func WriteAll(dir string, dialect tables.Dialect, config tables.Config) error {
 	if config.ShardKey != nil {
-		return errors.New("sharded tables have no migration files; use Migrate, which also checks the VSchema")
+		return errors.New("can't generate migration files for tables that use WithShardKey; " +
+			"use Migrate instead, which also checks the VSchema")
 	}
 
 	sets := []Set{Store, Parking}
@@ -50,7 +51,7 @@ func appendIfMissing(sets []Set, set Set) []Set {
 // consumers.
 func Write(dir string, dialect tables.Dialect, config tables.Config, sets ...Set) error {
 	if dialect == nil {
-		return errors.New("the dialect is not set; pass sqlstore.PostgreSQL(), MySQL() or SQLite()")
+		return errors.New("dialect must not be nil; pass sqlstore.PostgreSQL(), sqlstore.MySQL() or sqlstore.SQLite()")
 	}
 
 	folder, err := readFolder(dir)

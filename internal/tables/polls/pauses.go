@@ -31,7 +31,7 @@ func (r *Reader) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.
 		return background.Hedge(ctx, quick, patient)
 	})
 	if err != nil {
-		return nil, tables.WrapError("look for paused handlers", err)
+		return nil, tables.WrapError("check for paused handlers", err)
 	}
 
 	// This round's query may have run before anyone asked for the key.

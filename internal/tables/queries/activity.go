@@ -55,5 +55,5 @@ func (q *Queries) LastProcessed(ctx context.Context, subscriberID string) ([]tim
 		times = append(times, last)
 		return err
 	})
-	return times, tables.WrapError("find the last event", err)
+	return times, tables.WrapError("find last processed event", err)
 }

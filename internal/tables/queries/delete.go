@@ -21,7 +21,7 @@ const (
 func (q *Queries) Forget(ctx context.Context, key idempotency.Key) (existed bool, err error) {
 	hasFailureLog, err := q.failures.Exists(ctx)
 	if err != nil {
-		return false, tables.WrapError("forget an event", err)
+		return false, tables.WrapError("forget event", err)
 	}
 
 	var deleted int64
@@ -41,7 +41,7 @@ func (q *Queries) Forget(ctx context.Context, key idempotency.Key) (existed bool
 		return err
 	})
 	if err != nil {
-		return false, tables.WrapError("forget an event", err)
+		return false, tables.WrapError("forget event", err)
 	}
 	return deleted > 0, nil
 }

@@ -110,7 +110,7 @@ func (q *Queries) Find(ctx context.Context, eventID string) ([]*idempotency.Reco
 			records = append(records, record)
 		}
 	}
-	return records, tables.WrapError("find an event", listErr)
+	return records, tables.WrapError("find event", listErr)
 }
 
 // Unpublished implements [idempotency.Operator].

@@ -46,7 +46,7 @@ func (s Sharded) Find(ctx context.Context, eventID string) ([]*idempotency.Recor
 	for _, subscriberID := range subscriberIDs {
 		fullIDs, err := s.tables.ReadStrings(ctx, shardedEventIDs, subscriberID, eventID)
 		if err != nil {
-			return nil, tables.WrapError("find an event", err)
+			return nil, tables.WrapError("find event", err)
 		}
 
 		for _, fullID := range fullIDs {
@@ -59,7 +59,7 @@ func (s Sharded) Find(ctx context.Context, eventID string) ([]*idempotency.Recor
 			}
 		}
 	}
-	return records, tables.WrapError("find an event", listErr)
+	return records, tables.WrapError("find event", listErr)
 }
 
 // Unpublished implements [idempotency.Operator].

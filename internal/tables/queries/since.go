@@ -26,7 +26,7 @@ func (q *Queries) CountSince(
 	}
 
 	processed, err = q.inBatchesSince(ctx, subscriberID, since, countBatch)
-	return processed, unpublished, tables.WrapError("count claims since a time", err)
+	return processed, unpublished, tables.WrapError("count recent claims", err)
 }
 
 // ForgetSince deletes the claims that [Queries.CountSince] counts, except those with unpublished
@@ -38,7 +38,7 @@ func (q *Queries) ForgetSince(ctx context.Context, subscriberID string, since ti
 	}
 
 	deleted, err := q.inBatchesSince(ctx, subscriberID, since, forgetBatch)
-	return deleted, tables.WrapError("forget claims since a time", err)
+	return deleted, tables.WrapError("forget recent claims", err)
 }
 
 // inBatchesSince runs [Queries.inBatches] on every shard, over the claims made at or after since.

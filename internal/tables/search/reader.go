@@ -72,7 +72,7 @@ func (r reader) read(
 		}
 	})
 	if err != nil && r.isOutOfTime() {
-		return fmt.Errorf("%w; look for a lock on the table: %w", context.DeadlineExceeded, err)
+		return fmt.Errorf("%w; check whether the table being searched is locked: %w", context.DeadlineExceeded, err)
 	}
 	return err
 }

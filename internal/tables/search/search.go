@@ -121,7 +121,7 @@ func (s *Searcher) Subscribers(ctx context.Context, topic string) ([]string, err
 	}
 
 	slices.Sort(ids)
-	return slices.Compact(ids), tables.WrapError("list the subscribers of a topic", err)
+	return slices.Compact(ids), tables.WrapError("list the topic's subscribers", err)
 }
 
 func scanClaim(subscriberID string, rows *sql.Rows) (Claim, error) {

@@ -31,7 +31,8 @@ func warnIfUnfamiliar(ctx context.Context, conn *sql.Conn, log *slog.Logger) err
 
 	if !familiar.MatchString(version) {
 		log.WarnContext(ctx, "idempotency: database server was never tested with this library; "+
-			"run the tests of docs/versions.md on it", "version", version)
+			"run the library's tests against this server before relying on it (see docs/versions.md#untested-databases)",
+			"version", version)
 	}
 	return nil
 }

@@ -25,7 +25,7 @@ func TestOpen(t *testing.T) {
 		says     string
 	}{
 		"NoTables":       {change: "drop table {schema}.idempotency_claim", says: "idempotency_claim does not exist"},
-		"OldTables":      {change: "comment on table {schema}.idempotency_claim is 'watermill-idempotency, schema version 1'", says: "version 1, and 6 is needed"},
+		"OldTables":      {change: "comment on table {schema}.idempotency_claim is 'watermill-idempotency, schema version 1'", says: "version 1 and need upgrading to version 6"},
 		"NoPrimaryKey":   {change: "alter table {schema}.idempotency_claim drop constraint idempotency_claim_pkey", says: "ON CONFLICT"},
 		"MissingTable":   {change: "drop table {schema}.idempotency_produced_message", says: "idempotency_produced_message"},
 		"MissingColumn":  {change: "alter table {schema}.idempotency_claim drop column topic", says: "topic"},
@@ -49,11 +49,11 @@ func TestOpen(t *testing.T) {
 		t.Parallel()
 		const forAll = "create policy a on {schema}.idempotency_claim using (true);"
 		for policies, says := range map[string]string{
-			"": "idempotency_claim on insert",
-			"create policy a on {schema}.idempotency_claim for insert with check (true); create policy b on {schema}.idempotency_claim for select using (true)": "on delete",
-			"create policy a on {schema}.idempotency_claim using (subscriber_id = current_setting('tenant'))":                                                   "idempotency_claim on insert",
-			"create policy a on {schema}.idempotency_claim to pg_read_server_files using (true)":                                                                "idempotency_claim on insert",
-			forAll + "create policy b on {schema}.idempotency_claim as restrictive for select using (topic = '')":                                               "idempotency_claim on select",
+			"": "idempotency_claim in insert statements",
+			"create policy a on {schema}.idempotency_claim for insert with check (true); create policy b on {schema}.idempotency_claim for select using (true)": "in delete statements",
+			"create policy a on {schema}.idempotency_claim using (subscriber_id = current_setting('tenant'))":                                                   "idempotency_claim in insert statements",
+			"create policy a on {schema}.idempotency_claim to pg_read_server_files using (true)":                                                                "idempotency_claim in insert statements",
+			forAll + "create policy b on {schema}.idempotency_claim as restrictive for select using (topic = '')":                                               "idempotency_claim in select statements",
 			forAll: "",
 		} {
 			db, _ := tablestest.Migrated(t)
