@@ -9,107 +9,111 @@ import (
 // Gauges for the state of this process.
 var (
 	oldestWaitingDesc = newDesc("oldest_waiting_timestamp_seconds",
-		"When this process got the oldest message that it retries, or whose handler has run for a minute.",
+		"Unix time when this process received the oldest message that is still being retried "+
+			"or whose handler has been running for over a minute.",
 		"subscriber")
 
 	unavailableEventsDesc = newDesc("unavailable_events",
-		"Events that are held in this process because another service is unavailable.",
+		"Number of events that this process is holding because a service their handler depends on is unavailable.",
 		"subscriber")
 
 	failuresHealedDesc = newDesc("failures_healed",
-		"1 if all possible dead letters of this process from the last 15 minutes have been processed since, else 0. "+
-			"Parked events do not count; see idempotency_parked_events.",
+		"1 if every event that failed in this process in the last 15 minutes has since been processed, 0 otherwise. "+
+			"Excludes parked events; see idempotency_parked_events.",
 		"subscriber", "topic")
 
 	retentionDesc = newDesc("retention_seconds",
-		"How long claims are kept.")
+		"Retention period for claims (records of processed events), as passed to metrics.New.")
 
 	wiringMistakeDesc = newDesc("wiring_mistake",
-		"1 for each mistake in the wiring that this process has logged. The label is a part of the log line.",
+		"1 for each configuration mistake that this process has logged. "+
+			"Search the logs for the text in the mistake label.",
 		"mistake")
 
 	storeUpDesc = newDesc("store_up",
-		"1 if the database answered within 5 seconds, else 0.")
+		"1 if the metrics were read from the database within 5 seconds and without errors, 0 otherwise.")
 )
 
 // Gauges for the claims and calls in the store.
 var (
 	claimsDesc = newDesc("claims",
-		"Stored claims. Large numbers are estimates.",
+		"Number of claims (records of processed events) in the database. Large counts are estimates.",
 		"subscriber")
 
 	oldestClaimDesc = newDesc("oldest_claim_timestamp_seconds",
-		"When the oldest claim was made.",
+		"Unix time when the oldest claim (record of a processed event) was created.",
 		"subscriber")
 
 	oldestUnpublishedDesc = newDesc("oldest_unpublished_timestamp_seconds",
-		"When the oldest event whose returned messages are still stored was claimed.",
+		"Unix time when the handler processed the oldest event whose outgoing messages haven't been published yet.",
 		"subscriber")
 
 	pausedAtDesc = newDesc("paused_timestamp_seconds",
-		"When the handler was paused. A handler that is not paused has no value.",
+		"Unix time when the handler was paused. Absent if the handler isn't paused.",
 		"subscriber")
 
 	uncertainCallsDesc = newDesc("uncertain_calls",
-		"Calls that got no answer and may have been executed, up to 1,000.")
+		"Number of external calls that have no recorded response and may or may not have been executed. "+
+			"Capped at 1,000.")
 )
 
 // Gauges for parked events.
 var (
 	parkedEventsDesc = newDesc("parked_events",
-		"Parked events, by what they wait for: "+
-			"a retry, a service, a person, or an earlier event with the same ordering key.",
+		"Number of parked events, by what they're waiting for: an automatic retry (retry), "+
+			"an unavailable service (service), manual action (person), "+
+			"or an earlier event with the same ordering key (key).",
 		"name", "waits_for")
 
 	parkedBytesDesc = newDesc("parked_bytes",
-		"Size of the parked messages.",
+		"Total size of the handler's parked events, in bytes.",
 		"name")
 
 	oldestParkedDesc = newDesc("oldest_parked_timestamp_seconds",
-		"When the oldest parked event was parked.",
+		"Unix time when the oldest parked event was parked.",
 		"name")
 
 	parkingServedDesc = newDesc("parking_served",
-		"1 if a subscriber with this subscriber ID ran in the last minute, else 0.",
+		"1 if any instance has run this handler with parking enabled in the last minute, 0 otherwise.",
 		"name")
 
 	parkingFullDesc = newDesc("parking_full",
-		"1 if a limit kept a message from being parked in the last minute, else 0. "+
-			"A discard or an emptied parking resets it.",
+		"1 if a limit prevented a message from being parked in the last minute, 0 otherwise. "+
+			"Resets when a parked event is discarded or the last one succeeds.",
 		"name")
 )
 
 // Gauges for outboxes.
 var (
 	outboxMessagesDesc = newDesc("outbox_messages",
-		"Messages that wait in the outbox. Numbers above 10,000 are estimates.",
+		"Number of messages waiting in the outbox. Counts above 10,000 are estimates.",
 		"outbox")
 
 	outboxReadableDesc = newDesc("outbox_readable",
-		"0 if the role may insert into the outbox but not read it, else 1.",
+		"1 if the database role can read the outbox table, 0 if it can only insert into it.",
 		"outbox")
 
 	oldestInOutboxDesc = newDesc("oldest_outbox_timestamp_seconds",
-		"When the oldest message that waits in the outbox was stored.",
+		"Unix time when the oldest message still in the outbox was stored.",
 		"outbox")
 )
 
 // Gauges for delayed messages. Only outboxes that have a table for them get these gauges.
 var (
 	delayedMessagesDesc = newDesc("delayed_messages",
-		"Delayed messages that have not moved to the outbox yet. Counting stops at 10,000.",
+		"Number of delayed messages that haven't been moved to the outbox yet. Capped at 10,000.",
 		"outbox")
 
 	nextDelayedDesc = newDesc("next_delayed_timestamp_seconds",
-		"When the next delayed message is due.",
+		"Unix time when the next delayed message is due.",
 		"outbox")
 
 	delayedOverdueDesc = newDesc("delayed_overdue_seconds",
-		"How long ago the next delayed message was due, by the database's clock, or 0 if none is due.",
+		"Seconds since the earliest delayed message became due, by the database's clock, or 0 if none is due.",
 		"outbox")
 
 	delayedReadableDesc = newDesc("delayed_readable",
-		"1 if the outbox's table of delayed messages could be read, else 0.",
+		"1 if the outbox's delayed messages table could be read, 0 otherwise.",
 		"outbox")
 )
 

@@ -92,7 +92,7 @@ func TestHandlerThatHangs(t *testing.T) {
 
 		<-time.After(2 * time.Minute)
 		require.NoError(t, testutil.CollectAndCompare(m, strings.NewReader(fmt.Sprintf(`
-# HELP %[1]s When this process got the oldest message that it retries, or whose handler has run for a minute.
+# HELP %[1]s Unix time when this process received the oldest message that is still being retried or whose handler has been running for over a minute.
 # TYPE %[1]s gauge
 %[1]s{subscriber="shipping"} %[2]d
 `, name, began.Unix())), name))

@@ -37,7 +37,8 @@ type alert struct {
 	// impact says what's affected, and how badly.
 	impact string
 
-	// steps tell whoever is on call what to do. They can contain Markdown links to the manual.
+	// steps tell whoever is on call what to do. They can contain Markdown links to the manual, with
+	// paths relative to docs/.
 	steps []string
 }
 
@@ -47,16 +48,17 @@ var quietAlert = &alert{
 	pendingFor: "2m",
 	severity:   severityWarning,
 
-	summary: "{{ $labels.job }}: {{ $labels.subscriber }} was busy, and has stopped finishing events",
-	problem: "The handler has finished no event for 12 minutes, after about an hour of steady traffic.",
-	impact:  "Unless the producer is idle, events wait. The alert ends with the next finished event, or after a day.",
+	summary: "{{ $labels.job }}: handler {{ $labels.subscriber }} has stopped processing events",
+	problem: "The handler had steady traffic for about an hour, but hasn't finished an event in 12 minutes.",
+	impact: "Unless the producer is idle, events are piling up at the broker. " +
+		"The alert clears when the handler finishes an event, or after a day.",
 	steps: []string{
-		"Check the broker's lag. If events wait, check that the service runs, " +
-			"and search its log for errors of the broker and for `messages wait for`.",
-		"If none wait, check the producer and the handler's topic. " +
-			"After a rename, see [Rename a handler](guides/handlers.md#rename-a-handler).",
-		"If it is normal that no events arrive, " +
-			"see [Exempt a handler that stops at night](#exempt-a-handler-that-stops-at-night).",
+		"Check the consumer lag at the broker. If there's a backlog, make sure the service is running, " +
+			"and search its logs for broker errors and `messages wait for`.",
+		"If there's no backlog, check that the producer is still publishing to the handler's topic. " +
+			"If you've just renamed the handler, see [Rename a handler](guides/handlers.md#rename-a-handler).",
+		"If the handler is normally idle at this time, " +
+			"see [Exempt a handler that stops at night](alerts.md#exempt-a-handler-that-stops-at-night).",
 	},
 }
 
@@ -66,14 +68,16 @@ var pausedLongAlert = &alert{
 	pendingFor: fireImmediately,
 	severity:   severityWarning,
 
-	summary: "{{ $labels.job }}: {{ $labels.subscriber }} has been paused for {{ $value | humanizeDuration }}",
+	summary: "{{ $labels.job }}: handler {{ $labels.subscriber }} has been paused " +
+		"for {{ $value | humanizeDuration }}",
 	problem: "The handler has been paused for more than an hour.",
-	impact: "Its new and parked events wait. " +
-		"After a restart, so do its returned messages that are not yet published. " +
-		"The broker may delete events that wait too long.",
+	impact: "The handler isn't processing new events or retrying parked ones, " +
+		"and the broker may delete events that wait too long. " +
+		"If the service has restarted, any unpublished messages that the handler returned are waiting too.",
 	steps: []string{
-		"Find out who paused it with `idempotency changes SUBSCRIBER`, and ask whether the repair is finished.",
-		"If it is, run `idempotency resume SUBSCRIBER`.",
+		"Run `idempotency changes SUBSCRIBER` to see who paused the handler, and ask whether they've finished. " +
+			"Replace SUBSCRIBER with this alert's `subscriber` label.",
+		"If they have, run `idempotency resume SUBSCRIBER`.",
 	},
 }
 
@@ -83,13 +87,14 @@ var deadLetterAlert = &alert{
 	pendingFor: "2m",
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: {{ $labels.subscriber }} failed to process an event from topic {{ $labels.topic }}",
-	problem: "An event has failed on all its attempts, or has no valid event ID.",
-	impact:  "The event is in the dead-letter queue. If you have none, the broker keeps redelivering it.",
+	summary: "{{ $labels.job }}: handler {{ $labels.subscriber }} failed to process an event " +
+		"from topic {{ $labels.topic }}",
+	problem: "An event failed every attempt or was rejected, for example because it has no valid event ID.",
+	impact:  "The event is in your dead-letter queue. If you don't have one, the broker keeps redelivering the event.",
 	steps: []string{
-		"Find the error on the operator page, and fix its cause.",
-		"Follow [Replay dead letters](guides/errors.md#replay-dead-letters). " +
-			"The alert ends after 15 minutes, even if the message is still there.",
+		"Find the error in the library's web UI and fix the cause.",
+		"Replay the event as described in [Replay dead letters](guides/errors.md#replay-dead-letters). " +
+			"The alert clears on its own after 15 minutes, even if the event is still in the dead-letter queue.",
 	},
 }
 
@@ -99,16 +104,20 @@ var conflictAlert = &alert{
 	pendingFor: fireImmediately,
 	severity:   severityWarning,
 
-	summary: "{{ $labels.job }}: {{ $labels.subscriber }} refused an event from topic {{ $labels.topic }}, " +
-		"because another event has the same event ID",
-	problem: "A message has the event ID of a processed event, but other content.",
-	impact:  "The second message has had no effect, and is parked or in the dead-letter queue.",
+	summary: "{{ $labels.job }}: handler {{ $labels.subscriber }} rejected a message from topic {{ $labels.topic }} " +
+		"that reuses an event ID with different content",
+	problem: "A message has the same event ID as an event that was already processed, but its content is different.",
+	impact: "The new message wasn't processed. It's parked (set aside in the database) or in your dead-letter queue. " +
+		"If you use neither, the broker keeps redelivering it.",
 	steps: []string{
-		"If it corrects the first, do not give it a new event ID, because handlers would run twice. " +
-			"If the first is still parked, see [Correct a malformed event](guides/correct.md).",
-		"If it is a separate event, fix the producer. " +
-			"Publish it with a new event ID only if no handler has processed it.",
-		"If it is the same event, pass the fields that change to `WithIgnoredFields`.",
+		"If the message is a correction to the earlier event, don't resend it with a new ID, " +
+			"because handlers that processed the original would run twice. " +
+			"If the original is still parked, see [Correct a malformed event](guides/correct.md).",
+		"If it's a different event, fix the producer so that it stops reusing IDs. " +
+			"Republish the message with a new ID only if none of your other handlers processed it, " +
+			"or they'll process it twice.",
+		"If it's the same event with a field that changes on every send, such as a timestamp, " +
+			"pass that field to `WithIgnoredFields`.",
 	},
 }
 
@@ -118,14 +127,16 @@ var waitingAlert = &alert{
 	pendingFor: fireImmediately,
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: {{ $labels.subscriber }} has been working on one event " +
+	summary: "{{ $labels.job }}: handler {{ $labels.subscriber }} has been working on the same event " +
 		"for {{ $value | humanizeDuration }}",
-	problem: "For more than 5 minutes, one event has been held, or its handler has been running.",
-	impact:  "This event is late, and it often blocks the events behind it.",
+	problem: "An event has been in progress for more than 5 minutes. " +
+		"Either it's being held (kept unacked and retried) during an outage, or its handler is still running.",
+	impact: "The event is delayed, and may be blocking the events behind it.",
 	steps: []string{
-		"Search the log for `messages wait for`, and look that line up in [Log lines](troubleshooting.md#log-lines). " +
-			"A restart alone ends this alert only for 5 minutes.",
-		"If the handler is meant to take so long, raise the limit of this alert.",
+		"Search the logs for `messages wait for`, " +
+			"and look up the line you find in [Waiting messages](troubleshooting.md#waiting-messages). " +
+			"If you restart without fixing the cause, the alert will fire again 5 minutes later.",
+		"If the handler is expected to take this long, raise the alert's threshold.",
 	},
 }
 
@@ -135,13 +146,13 @@ var returnedAlert = &alert{
 	pendingFor: "15m",
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: events from topic {{ $labels.topic }} go back to the broker " +
-		"before {{ $labels.subscriber }} has processed them",
-	problem: "For 15 minutes, events have kept going back to the broker unprocessed.",
-	impact:  "These events make no progress, but are not lost.",
+	summary: "{{ $labels.job }}: handler {{ $labels.subscriber }} keeps sending events " +
+		"from topic {{ $labels.topic }} back to the broker unprocessed",
+	problem: "For the last 15 minutes, the handler's events have been going back to the broker unprocessed.",
+	impact:  "The events aren't lost, but they aren't making progress.",
 	steps: []string{
-		"Search the log for `messages wait for` and `goes back to the broker`, which name the cause.",
-		"If the log has `handler takes longer than the broker waits`, raise the setting that the line names.",
+		"Search the logs for `messages wait for` and `goes back to the broker` to find the cause.",
+		"If you see `handler takes longer than the broker waits`, raise the timeout mentioned in that line.",
 	},
 }
 
@@ -151,13 +162,15 @@ var wiringMistakeAlert = &alert{
 	pendingFor: fireImmediately,
 	severity:   severityWarning,
 
-	summary: "{{ $labels.job }}: {{ $labels.mistake }}",
-	problem: "The library has logged a mistake in the setup of the service.",
-	impact:  "An event may take effect twice, out of order or not at all.",
+	summary: "{{ $labels.job }}: configuration mistake detected: {{ $labels.mistake }}",
+	problem: "The idempotency library has detected a mistake in how the service is configured or how it uses the library.",
+	impact:  "Events could be lost, reordered or applied twice.",
 	steps: []string{
-		"Search the log for the text in the label `mistake`, from the start of the instance. " +
-			"Deploy the fix that it names. The alert ends 15 minutes later.",
-		"If the setup is intended, see [Unprotected writes](troubleshooting.md#unprotected-writes), " +
-			"or silence the alert for that `mistake`.",
+		"Search the logs for the text in this alert's `mistake` label. " +
+			"It may have been logged only once, so search all the way back to when the instance started.",
+		"Deploy the fix that the log line suggests. The alert clears 15 minutes later.",
+		"If the configuration is intentional, silence the alert for that `mistake` label. " +
+			"For deliberate writes outside the event's transaction, " +
+			"see [Unprotected writes](troubleshooting.md#unprotected-writes).",
 	},
 }

@@ -2,7 +2,7 @@ package main
 
 // This file defines the alerts about parked events.
 
-const correctPayloadStep = "If the payload is wrong, follow [Correct a malformed event](guides/correct.md)."
+const correctPayloadStep = "If the payload is malformed, see [Correct a malformed event](guides/correct.md)."
 
 var parkedManyAlert = &alert{
 	name:       "IdempotencyParkedMany",
@@ -10,13 +10,14 @@ var parkedManyAlert = &alert{
 	pendingFor: "1m",
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: {{ $labels.name }} has failed on many events and parked them",
-	problem: "At least five events have failed, and the handler has lately parked more than a tenth of its events.",
-	impact:  "These events are late, but not lost.",
+	summary: "{{ $labels.job }}: many events are failing in handler {{ $labels.name }} and have been parked",
+	problem: "At least five events failed within 15 minutes, " +
+		"and the handler has parked more than 10% of its recent events (set them aside in the database).",
+	impact: "The parked events are delayed, but not lost.",
 	steps: []string{
-		"Find the error on the operator page. If a deployment caused it, roll back. " +
-			"If another service is down, repair it.",
-		"Run `idempotency retry-all SUBSCRIBER`.",
+		"Find the error in the library's web UI. If a deployment caused it, roll back. " +
+			"If a dependency is down, get it running again.",
+		"Run `idempotency retry-all SUBSCRIBER`, replacing SUBSCRIBER with this alert's `name` label.",
 		correctPayloadStep,
 	},
 }
@@ -27,11 +28,12 @@ var parkedLongAlert = &alert{
 	pendingFor: fireImmediately,
 	severity:   severityWarning,
 
-	summary: "{{ $labels.job }}: an event of {{ $labels.name }} has been parked for {{ $value | humanizeDuration }}",
-	problem: "An event has been parked for more than 30 minutes.",
-	impact:  "This event is late, and so are later events with the same ordering key.",
+	summary: "{{ $labels.job }}: handler {{ $labels.name }} has an event that has been parked " +
+		"for {{ $value | humanizeDuration }}",
+	problem: "An event has been parked (set aside in the database, unprocessed) for more than 30 minutes.",
+	impact:  "The event is delayed, along with any later events that have the same ordering key.",
 	steps: []string{
-		"Find the error on the operator page, fix its cause, and retry the event.",
+		"Find the error in the library's web UI, fix the cause and retry the event.",
 		correctPayloadStep,
 	},
 }
@@ -42,11 +44,15 @@ var parkedStuckAlert = &alert{
 	pendingFor: fireImmediately,
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: parked events of {{ $labels.name }} that wait for a person: {{ $value }}",
-	problem: "A parked event will not be retried, because it has used up its retries or its error is permanent.",
-	impact:  "The event waits for you, and later events with the same ordering key usually wait behind it.",
+	summary: "{{ $labels.job }}: handler {{ $labels.name }} has parked events " +
+		"that won't be retried automatically ({{ $value }} in total)",
+	problem: "An event has run out of retries or failed with a permanent error. " +
+		"It's parked (set aside in the database) and won't be retried automatically.",
+	impact: "The event will remain parked until you retry or discard it, " +
+		"and it usually blocks later events with the same ordering key.",
 	steps: []string{
-		"Find the error on the operator page, fix its cause, and retry the event. Discard it only if nobody needs it.",
+		"Find the error in the library's web UI, fix the cause and retry the event. " +
+			"Discard the event only if you're sure it isn't needed.",
 		correctPayloadStep,
 	},
 }
@@ -57,13 +63,15 @@ var parkedUnservedAlert = &alert{
 	pendingFor: "15m",
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: parked events of {{ $labels.name }} that no subscriber retries: {{ $value }}",
-	problem: "Events are parked under a subscriber ID that no instance has used for 15 minutes.",
-	impact:  "Nobody retries these events, and later ones may overtake them.",
+	summary: "{{ $labels.job }}: handler {{ $labels.name }} has parked events " +
+		"that no instance is retrying ({{ $value }} in total)",
+	problem: "The handler has parked events (set aside in the database for a retry), " +
+		"but no instance has run the handler with parking enabled for 15 minutes.",
+	impact: "Nothing is retrying the parked events, and later events may be processed ahead of them.",
 	steps: []string{
-		"Start the handler with parking and with that subscriber ID. " +
-			"After a rename, see [Rename a handler](guides/handlers.md#rename-a-handler).",
-		"If nobody needs the events, discard them on the operator page.",
+		"Start the handler with parking enabled, using the subscriber ID in this alert's `name` label. " +
+			"If you've renamed the handler, see [Rename a handler](guides/handlers.md#rename-a-handler).",
+		"If you no longer need the events, discard them in the library's web UI.",
 	},
 }
 
@@ -73,11 +81,15 @@ var parkingFullAlert = &alert{
 	pendingFor: "5m",
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: {{ $labels.name }} holds messages, because it cannot park any more",
-	problem: "For 5 minutes, a message could not be parked, because it is too large or a limit is reached.",
-	impact:  "The message is held, and blocks those behind it at the broker.",
+	summary: "{{ $labels.job }}: handler {{ $labels.name }} is blocked by a message that exceeds a parking limit",
+	problem: "For 5 minutes, the handler has been unable to park a message (set it aside in the database for a retry), " +
+		"because the message is too large or a parking limit has been reached.",
+	impact: "The message is being held unacked, and is blocking the messages behind it at the broker.",
 	steps: []string{
-		"To make room, fix the cause of the largest group on the operator page, and retry that group.",
-		"If that is not enough, raise `parking.WithLimit` or `parking.WithKeyLimit`, as the log says.",
+		"To free up space, find the largest group of parked events in the library's web UI, " +
+			"fix their error and retry the group.",
+		"If that isn't enough, check the logs to see which limit was reached, " +
+			"and raise `parking.WithLimit` or `parking.WithKeyLimit`. " +
+			"On MySQL, a single message is also limited to half of `max_allowed_packet`.",
 	},
 }

@@ -13,16 +13,16 @@ var unpublishedAlert = &alert{
 	pendingFor: fireImmediately,
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: messages that {{ $labels.subscriber }} returned have been unpublished " +
-		"for {{ $value | humanizeDuration }}",
-	problem: "The messages that a handler returned more than 30 minutes ago are still not published.",
-	impact:  "The messages are late, but not lost.",
+	summary: "{{ $labels.job }}: messages returned by handler {{ $labels.subscriber }} " +
+		"are still unpublished after {{ $value | humanizeDuration }}",
+	problem: "Outgoing messages that the handler returned more than 30 minutes ago still haven't been published.",
+	impact:  "The messages are delayed, but they're safe in the database.",
 	steps: []string{
-		"If the log has `messages wait for a publisher`, repair the broker. " +
-			"If a message is too large, raise the broker's limit and restart the service.",
-		"Check that the handler runs, and has received an event since its start. " +
-			"Only then does it publish its old messages.",
-		"If nobody needs the messages, discard them on the operator page.",
+		"If the logs contain `messages wait for a publisher`, check the broker. " +
+			"If it's rejecting a message as too large, raise its size limit and restart the service.",
+		"Check that the handler is running and has received an event since startup. " +
+			"It doesn't publish leftover messages until its first event arrives.",
+		"If you no longer need the messages, discard them in the library's web UI.",
 	},
 }
 
@@ -34,15 +34,18 @@ var outboxStuckAlert = &alert{
 	pendingFor: fireImmediately,
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: a message has waited in outbox {{ $labels.outbox }} " +
+	summary: "{{ $labels.job }}: a message has been waiting in outbox {{ $labels.outbox }} " +
 		"for {{ $value | humanizeDuration }}",
-	problem: "A message has been in the outbox for more than 5 minutes.",
-	impact:  "The message is late, and later messages wait behind it.",
+	problem: "A message has been waiting in the outbox for more than 5 minutes.",
+	impact: "The message is delayed, and later messages are waiting behind it. " +
+		"Don't publish them manually, because the outbox will send them again when it recovers.",
 	steps: []string{
-		"If the log has `outbox cannot`, repair the broker, " +
-			"or see [When messages wait](guides/outbox.md#when-messages-wait). " +
-			"Do not publish the messages by hand, because they would arrive twice.",
-		"Otherwise, check that an instance forwards this outbox. If that is too slow, set `outbox.WithKey`.",
+		"Run `idempotency status` or open the library's web UI to see why the outbox is stuck. " +
+			"[Stuck outboxes](guides/operate.md#stuck-outboxes) explains each cause.",
+		"If the logs contain `outbox cannot`, fix the error in that line. " +
+			"If the broker is rejecting a message, see [When messages wait](guides/outbox.md#when-messages-wait).",
+		"Otherwise, check that a running instance is forwarding this outbox. " +
+			"If forwarding can't keep up, set `outbox.WithKey` to publish concurrently.",
 	},
 }
 
@@ -54,11 +57,11 @@ var outboxUnreadableAlert = &alert{
 	pendingFor: "5m",
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: the service may not read its outbox {{ $labels.outbox }}",
-	problem: "The database role of the service may insert into an outbox, but not read it.",
-	impact:  "This role cannot forward the messages, so they wait.",
+	summary: "{{ $labels.job }}: the service doesn't have permission to read outbox {{ $labels.outbox }}",
+	problem: "The service's database role can insert into the outbox table but can't read it.",
+	impact:  "The service can't forward the outbox's messages to the broker, so they're waiting in the table.",
 	steps: []string{
-		"Grant `select` on the table to the role. See [Privileges](tables.md#privileges).",
+		"Grant the role `select` on the outbox table. See [Privileges](tables.md#privileges).",
 	},
 }
 
@@ -73,16 +76,20 @@ var delayedOverdueAlert = &alert{
 	pendingFor: fireImmediately,
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: a delayed message of outbox {{ $labels.outbox }} " +
+	summary: "{{ $labels.job }}: a delayed message in outbox {{ $labels.outbox }} " +
 		"is overdue by {{ $value | humanizeDuration }}",
 	problem: "A delayed message was due more than 5 minutes ago and hasn't been sent.",
-	impact:  "This outbox's delayed messages are late, but not lost.",
+	impact: "This outbox's delayed messages are late, but not lost. " +
+		"Don't publish them manually, because they'll go out once you've fixed the cause.",
 	steps: []string{
-		"If `IdempotencyOutboxStuck` is firing too, resolve that first, because due messages wait for the outbox.",
-		"Run `idempotency status` twice. If the row number under NEXT DUE changes, " +
-			"a burst is draining, and the alert clears once the outbox catches up.",
-		"If the log has `outbox cannot`, fix the error in that line.",
-		"Otherwise, start an instance that forwards this outbox with `outbox.WithDelays`. " +
+		"If `IdempotencyOutboxStuck` is also firing, resolve it first. " +
+			"Delayed messages wait for a blocked outbox to recover, even when they're due.",
+		"Run `idempotency status` twice, a minute apart. If the row number under NEXT DUE changes, " +
+			"the outbox is working through a burst of messages, and the alert will clear once it catches up.",
+		"If the logs contain `outbox cannot`, fix the error in that line. " +
+			"If they contain `the outbox table rejects`, " +
+			"see [Rejected delayed messages](reference/outbox.md#rejected-delayed-messages).",
+		"Otherwise, check that a running instance is forwarding this outbox with `outbox.WithDelays`. " +
 			"A deployment or rollback may have removed the option.",
 	},
 }
@@ -95,11 +102,12 @@ var delayedUnreadableAlert = &alert{
 	pendingFor: "5m",
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: the service cannot read the delayed messages of outbox {{ $labels.outbox }}",
-	problem: "For 5 minutes, the service has been unable to read an outbox's table of delayed messages.",
-	impact:  "Delayed messages may be stuck, and `IdempotencyDelayedMessagesOverdue` can't detect that.",
+	summary: "{{ $labels.job }}: the service can't read the delayed messages in outbox {{ $labels.outbox }}",
+	problem: "The service hasn't been able to read the outbox's delayed messages table for 5 minutes. " +
+		"The table has the outbox's name followed by `_delayed`.",
+	impact: "Delayed messages may be stuck, and `IdempotencyDelayedMessagesOverdue` won't fire if they are.",
 	steps: []string{
-		"Check that the service's role has `select` on the table. See [Privileges](tables.md#privileges).",
+		"Check that the service's database role has `select` on the table. See [Privileges](tables.md#privileges).",
 		"If it does, look for a session that has locked the table, such as a migration.",
 	},
 }
@@ -112,11 +120,17 @@ var uncertainCallAlert = &alert{
 	pendingFor: "5m",
 	severity:   severityWarning,
 
-	summary: "{{ $labels.job }}: calls to other services that may have been executed: {{ $value }}",
-	problem: "A call to another service got no answer, so it may have been executed.",
-	impact:  "The events that need the answer are parked or in the dead-letter queue.",
+	summary: "{{ $labels.job }}: external calls have no recorded response " +
+		"and may or may not have been executed ({{ $value }} in total)",
+	problem: "A call to an external service, made with `Call.Once`, has no recorded response, " +
+		"so it may or may not have been executed.",
+	impact: "The event that made the call can't finish without the response. " +
+		"If the call isn't safe to repeat, the event is parked (set aside in the database) " +
+		"or in your dead-letter queue.",
 	steps: []string{
-		"Follow [Settle uncertain calls](guides/operate.md#settle-uncertain-calls).",
+		"Run `idempotency status` or open the library's web UI to find the call.",
+		"Check with the provider whether the call went through, and record the outcome " +
+			"as described in [Settle uncertain calls](guides/operate.md#settle-uncertain-calls).",
 	},
 }
 
@@ -131,16 +145,18 @@ var notPurgedAlert = &alert{
 	pendingFor: fireImmediately,
 	severity:   severityWarning,
 
-	summary: "{{ $labels.job }}: old claims of {{ $labels.subscriber }} " +
-		"should have been deleted {{ $value | humanizeDuration }} ago",
-	problem: "Some claims are older than the retention, and that backlog has not shrunk in 3 hours.",
-	impact:  "No event is affected, but the table of claims keeps growing.",
+	summary: "{{ $labels.job }}: handler {{ $labels.subscriber }} has expired claims " +
+		"that should have been deleted {{ $value | humanizeDuration }} ago",
+	problem: "Some claims (the rows that record processed events) are older than the retention period, " +
+		"and the cleanup backlog hasn't shrunk in 3 hours.",
+	impact: "Events aren't affected, but the claims table keeps growing.",
 	steps: []string{
-		"Search the log for `purge failed`. If it has `purge is still deleting` instead, the database is too slow.",
-		"Check that `WithRetention` and `metrics.New` get the same retention.",
-		"If `IdempotencyUnpublished` fires, resolve that first, " +
-			"because a claim stays until its returned messages are published.",
-		"If the handler was removed, delete its claims with `store.Purge`.",
+		"Search the logs for `purge failed`. " +
+			"If you find `purge is still deleting` instead, the database can't delete claims fast enough.",
+		"Check that you pass the same retention period to `WithRetention` and `metrics.New`.",
+		"If `IdempotencyUnpublished` is also firing, resolve it first. " +
+			"A claim isn't deleted until the messages that the handler returned for that event have been published.",
+		"If you've removed the handler, delete its claims with `store.Purge`.",
 	},
 }
 
@@ -155,14 +171,15 @@ var retentionTooShortAlert = &alert{
 	pendingFor: fireImmediately,
 	severity:   severityWarning,
 
-	summary: "{{ $labels.job }}: {{ $labels.subscriber }} got a duplicate " +
-		"shortly before its claim would have been deleted",
-	problem: "A duplicate arrived after more than half of the retention. " +
-		"One that arrives after the retention is processed again.",
-	impact: "This duplicate was skipped, so it has done no harm.",
+	summary: "{{ $labels.job }}: handler {{ $labels.subscriber }} received a duplicate " +
+		"more than halfway through the retention period",
+	problem: "A duplicate arrived when the original event's claim (the row that records it as processed) " +
+		"was already more than halfway through its retention period.",
+	impact: "This duplicate was skipped, but one that arrives after its claim has been deleted will be processed again.",
 	steps: []string{
-		"Stop any replay of old events, and raise the retention in `WithRetention` and `metrics.New`.",
-		"When you continue, leave out events that are older than the old retention, because their claims are gone.",
+		"Stop any replay of old events, and increase the retention period in both `WithRetention` and `metrics.New`.",
+		"When you resume the replay, leave out events older than the previous retention period. " +
+			"Their claims are already gone, so they would be processed again.",
 	},
 }
 
@@ -175,15 +192,17 @@ var databaseDownAlert = &alert{
 	severity:   severityCritical,
 
 	summary: "{{ $labels.job }}: the database is unreachable from " + disconnectedInstances,
-	problem: "For 2 minutes, at least one instance has been unable to read its metrics from the database.",
-	impact:  "The events of these instances may wait. Their consumers continue when they reach the database again.",
+	problem: "At least one instance has been unable to read its metrics from the database for 2 minutes.",
+	impact: "The affected instances may have stopped processing events. " +
+		"They'll resume on their own once they can reach the database.",
 	steps: []string{
-		"If only some instances are affected, the database is up, and `idempotency status` may show nothing. " +
-			"Search their log for `messages wait for`. " +
-			"Repair their network or credentials, or stop them so that the others take over.",
-		"If all are affected, run `idempotency status` with the `DATABASE_URL` of the service to see the error, " +
-			"and repair the database.",
-		"If their consumers work, check the pool and the privileges of the store that you pass to `metrics.New`.",
+		"If only some instances are affected, the database is up, and `idempotency status` may look normal. " +
+			"Search those instances' logs for `messages wait for`. " +
+			"Fix their network access or credentials, or stop them so that the healthy instances take over.",
+		"If all instances are affected, run `idempotency status` with the service's `DATABASE_URL` to see the error, " +
+			"then fix the database.",
+		"If events are still being processed, only the metrics are failing. " +
+			"Check the connection pool and database privileges of the store you pass to `metrics.New`.",
 	},
 }
 

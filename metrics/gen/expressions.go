@@ -69,10 +69,10 @@ unless ` + wasPaused("10m")
 
 // hasParkedMany matches handlers from when they start parking many events until those events are
 // gone. Its halves need no parentheses, because "and" binds more tightly than "or".
-var hasParkedMany = `# Five events have failed within 15 minutes, ` +
-	`and more than a tenth of the events of the last 4 minutes are parked.
+var hasParkedMany = `# Fire when at least five events have failed within 15 minutes, ` +
+	`and over 10% of events in the last 4 minutes were parked.
 ` + isParkingMany + `
-# The alert lasts until these events are gone.
+# Keep firing until the number of failed events drops back to its earlier level.
 or ` + stillHasManyParked
 
 // isParkingMany matches handlers that are parking more than a tenth of their events, which means

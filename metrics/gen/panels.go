@@ -18,249 +18,266 @@ var panels = []panel{
 		title:       "Processed events",
 		unit:        "ops",
 		query:       ratePerSecond(`idempotency_attempts_total{outcome="processed"}`, "subscriber"),
-		description: "Events whose handler succeeded, per second.",
+		description: "Events processed successfully per second.",
 	},
 	{
-		title:       "Skipped duplicates",
-		unit:        "ops",
-		query:       ratePerSecond(`idempotency_attempts_total{outcome="duplicate"}`, "subscriber, topic"),
-		description: "A few are normal. Many come from a replay, a rebalance or lost acks.",
+		title: "Skipped duplicates",
+		unit:  "ops",
+		query: ratePerSecond(`idempotency_attempts_total{outcome="duplicate"}`, "subscriber, topic"),
+		description: "Duplicate events skipped per second. A few are normal. " +
+			"A spike usually means a replay, a rebalance or lost acks.",
 	},
 	{
 		title: "Finished events",
 		unit:  "short",
 		query: finishedEvents,
-		description: "Events that were processed or skipped as duplicates in the last 5 minutes. " +
-			"This graph needs the recording rules of alerts.yml.",
+		description: "Events processed or skipped as duplicates in the last 5 minutes. " +
+			"Requires the recording rules in alerts.yml.",
 		alert: quietAlert,
 	},
 	{
 		title:       "Paused handlers",
 		unit:        "s",
 		query:       pausedFor,
-		description: "How long each handler has been paused. This graph needs the recording rules of alerts.yml.",
+		description: "How long each handler has been paused. Requires the recording rules in alerts.yml.",
 		alert:       pausedLongAlert,
 	},
 	{
-		title: "Size of batches",
+		title: "Average batch size",
 		unit:  "short",
 		query: promQL(`sum by ($service, subscriber) (rate(idempotency_batch_size_sum[5m]))
   / sum by ($service, subscriber) (rate(idempotency_batch_size_count[5m]))`),
-		description: "How many events share a transaction in a batch handler. " +
-			"If that is near 1 under load, batches fail or events have few ordering keys.",
+		description: "Number of events per transaction in batch handlers. " +
+			"A value near 1 under load means that batches are failing, " +
+			"or that the events have too few distinct ordering keys.",
 	},
 	{
 		// Prometheus 3 normalizes the bucket label "60" to "60.0", so the query matches both.
 		title: "Duplicates within a minute",
 		unit:  "ops",
 		query: ratePerSecond(`idempotency_duplicate_age_seconds_bucket{le=~"60|60.0"}`, "subscriber"),
-		description: "Duplicates that arrive within a minute of the first delivery. " +
-			"Often, two consumers get the same message after a rebalance.",
+		description: "Duplicates per second that arrived within a minute of the original. " +
+			"This often means that two consumers received the same message after a rebalance.",
 	},
 	{
 		title: "Retries and failures",
 		unit:  "ops",
 		query: ratePerSecond(`idempotency_attempts_total{outcome=~"retried|returned|parked|failed|refused"}`,
 			"subscriber, outcome"),
-		description: "After `retried`, the middleware tries again, or the event has waited for a minute. " +
-			"The broker redelivers after `returned`. The dead-letter queue gets `failed` and `refused`.",
+		description: "Unsuccessful attempts per second, by outcome. " +
+			"`retried`: the middleware will try again, or the attempt has been stuck for a minute. " +
+			"`returned`: the broker will redeliver the event. `parked`: the event was set aside in the database. " +
+			"`failed` (handler error) and `refused` (invalid message): the event normally goes to the dead-letter queue.",
 	},
 	{
 		title: "New dead letters",
 		unit:  "short",
 		query: deadLetters,
-		description: "Events that failed on all their attempts in the last 15 minutes. " +
-			"The graph drops to 0 if all of them have been processed since.",
+		description: "Events that failed every attempt or were rejected in the last 15 minutes. " +
+			"Drops to 0 once all of them have been processed.",
 		alert: deadLetterAlert,
 	},
 	{
-		title: "Events held for another service",
+		title: "Events waiting for an unavailable service",
 		unit:  "short",
 		query: promQL(`sum by ($service, subscriber) (idempotency_unavailable_events)`),
-		description: "Events that are held in memory because their handler returned `Unavailable`. " +
-			"They are retried until the other service is back.",
+		description: "Events held in memory because their handler returned `Unavailable`. " +
+			"They're retried until the service that the handler depends on recovers.",
 	},
 	{
 		title: "Parked events",
 		unit:  "short",
 		query: promQL(`max by ($service, name, waits_for) (idempotency_parked_events)`),
-		description: "Each waits for its next `retry`, another `service`, a `person`, " +
-			"or an earlier event with the same ordering `key`. The broker shows no lag for them.",
+		description: "Events set aside in the database, by what they're waiting for: " +
+			"the next automatic retry (`retry`), an unavailable service (`service`), manual action (`person`), " +
+			"or an earlier event with the same ordering key (`key`). " +
+			"Parked events have been acked, so they don't show up as consumer lag.",
 	},
 	{
 		title:       "Size of parked events",
 		unit:        "bytes",
 		query:       promQL(`max by ($service, name) (idempotency_parked_bytes)`),
-		description: "The size of the messages that the database keeps for a retry.",
+		description: "Total size of the parked events stored in the database.",
 	},
 	{
-		title: "Parked events that failed",
+		title: "Events parked after a failure",
 		unit:  "short",
 		query: failedEvents,
-		description: "Parked events that wait for a retry or a person. " +
-			"This graph needs the recording rules of alerts.yml.",
+		description: "Parked events that are waiting for an automatic retry or manual action. " +
+			"Requires the recording rules in alerts.yml.",
 		alert: parkedManyAlert,
 	},
 	{
 		title:       "Oldest parked event",
 		unit:        "s",
 		query:       ageOfOldest("idempotency_oldest_parked_timestamp_seconds", "name"),
-		description: "How long the oldest event has been parked.",
+		description: "How long the oldest parked event has been waiting.",
 		alert:       parkedLongAlert,
 	},
 	{
-		title:       "Parked events that wait for a person",
+		title:       "Parked events that need attention",
 		unit:        "short",
 		query:       promQL(`max by ($service, name) (idempotency_parked_events{waits_for="person"})`),
-		description: "Events that are not retried until somebody asks for it.",
+		description: "Parked events that won't be retried automatically. Retry or discard them in the web UI or CLI.",
 		alert:       parkedStuckAlert,
 	},
 	{
-		title: "Parked events without a subscriber",
+		title: "Parked events with no running handler",
 		unit:  "short",
 		query: promQL(`max by ($service, name) ` +
 			`(sum without (waits_for) (idempotency_parked_events) * (1 - idempotency_parking_served))`),
-		description: "Events that no running instance retries. Some are normal during a deployment.",
-		alert:       parkedUnservedAlert,
+		description: "Parked events that no running instance is retrying. " +
+			"A brief spike during a deployment is normal.",
+		alert: parkedUnservedAlert,
 	},
 	{
-		title:       "Parking is full",
-		unit:        "short",
-		query:       promQL(`max by ($service, name) (idempotency_parking_full)`),
-		description: "1 if a limit keeps messages from being parked.",
-		alert:       parkingFullAlert,
+		title: "Parking limit reached",
+		unit:  "short",
+		query: promQL(`max by ($service, name) (idempotency_parking_full)`),
+		description: "1 if a message couldn't be parked in the last minute " +
+			"because it was too large or a parking limit was reached.",
+		alert: parkingFullAlert,
 	},
 	{
-		title: "Same event ID, different content",
+		title: "Event ID conflicts",
 		unit:  "short",
 		query: recentIncrease(`idempotency_attempts_total{outcome="conflict"}`, "15m", "subscriber, topic"),
-		description: "Conflicts in the last 15 minutes. " +
-			"A conflict is a message that reuses an event ID with other content.",
+		description: "Messages rejected in the last 15 minutes " +
+			"because they reused an event ID with different content.",
 		alert: conflictAlert,
 	},
 	{
-		title:       "Oldest event in progress",
-		unit:        "s",
-		query:       ageOfOldest("idempotency_oldest_waiting_timestamp_seconds", "subscriber"),
-		description: "How long an instance has had an event that it retries, or whose handler has run for a minute.",
-		alert:       waitingAlert,
+		title: "Oldest event in progress",
+		unit:  "s",
+		query: ageOfOldest("idempotency_oldest_waiting_timestamp_seconds", "subscriber"),
+		description: "Time since the oldest unfinished event was received. " +
+			"Only includes events that are being retried or whose handler has been running for over a minute.",
+		alert: waitingAlert,
 	},
 	{
-		title:       "Events that go back to the broker",
-		unit:        "short",
-		query:       recentIncrease(`idempotency_attempts_total{outcome="returned"}`, "5m", "subscriber, topic"),
-		description: "Some are normal when an instance stops or a handler is paused.",
-		alert:       returnedAlert,
+		title: "Events returned to the broker",
+		unit:  "short",
+		query: recentIncrease(`idempotency_attempts_total{outcome="returned"}`, "5m", "subscriber, topic"),
+		description: "Events sent back to the broker unprocessed in the last 5 minutes. " +
+			"A few are normal when an instance shuts down or a handler is paused.",
+		alert: returnedAlert,
 	},
 	{
 		title: "Deadlocks",
 		unit:  "ops",
 		query: ratePerSecond(`idempotency_deadlocks_total`, "subscriber"),
-		description: "Attempts that the database ended and the middleware repeats. " +
-			"If there are many, let handlers change rows in the same order.",
+		description: "Attempts per second that failed with a database deadlock. The middleware retries them. " +
+			"If the rate is high, make sure all your handlers update rows in the same order.",
 	},
 	{
-		title:       "Oldest unpublished message",
-		unit:        "s",
-		query:       unpublishedAgeQuery,
-		description: "How long messages that a handler returned have been stored. A few seconds are normal.",
-		alert:       unpublishedAlert,
+		title: "Oldest unpublished message",
+		unit:  "s",
+		query: unpublishedAgeQuery,
+		description: "Age of the oldest message that a handler returned but that hasn't been published yet. " +
+			"A few seconds is normal.",
+		alert: unpublishedAlert,
 	},
 	{
 		title:       "Messages in the outbox",
 		unit:        "short",
 		query:       promQL(`max by ($service, outbox) (idempotency_outbox_messages)`),
-		description: "Messages that the broker has not taken yet.",
+		description: "Messages waiting to be forwarded to the broker.",
 	},
 	{
 		title:       "Oldest message in the outbox",
 		unit:        "s",
 		query:       outboxAgeQuery,
-		description: "How long the oldest message has waited. A few seconds are normal.",
+		description: "How long the oldest message has been waiting to be forwarded. A few seconds is normal.",
 		alert:       outboxStuckAlert,
 	},
 	{
-		title:       "Outbox is readable",
+		title:       "Outbox readable",
 		unit:        "short",
 		query:       outboxReadableQuery,
-		description: "0 if the database role may insert into an outbox, but not read it.",
+		description: "1 if the service's database role can read the outbox table, 0 if it can only insert into it.",
 		alert:       outboxUnreadableAlert,
 	},
 	{
-		title:       "Delayed messages",
-		unit:        "short",
-		query:       promQL(`max by ($service, outbox) (idempotency_delayed_messages)`),
-		description: "Messages that wait for their due time. They aren't a backlog. Counting stops at 10,000.",
+		title: "Delayed messages",
+		unit:  "short",
+		query: promQL(`max by ($service, outbox) (idempotency_delayed_messages)`),
+		description: "Messages scheduled to be sent later. A high count doesn't indicate a backlog. " +
+			"The count is capped at 10,000.",
 	},
 	{
 		title:       "Next delayed message",
 		unit:        "s",
 		query:       promQL(`min by ($service, outbox) (idempotency_next_delayed_timestamp_seconds) - time()`),
-		description: "How long until the next delayed message is due. It's negative once the message is late.",
+		description: "Time until the next delayed message is due. A negative value means that the message is overdue.",
 	},
 	{
-		title:       "Overdue delayed messages",
-		unit:        "s",
-		query:       delayedOverdueQuery,
-		description: "How late the next delayed message is, by the database's clock. A few seconds are normal.",
-		alert:       delayedOverdueAlert,
+		title: "Overdue delayed messages",
+		unit:  "s",
+		query: delayedOverdueQuery,
+		description: "How far past its due time the earliest delayed message is, by the database's clock. " +
+			"A few seconds is normal.",
+		alert: delayedOverdueAlert,
 	},
 	{
-		title:       "Delayed messages are readable",
-		unit:        "short",
-		query:       delayedReadableQuery,
-		description: "0 if the table of delayed messages is locked, or the database role may not read it.",
-		alert:       delayedUnreadableAlert,
+		title: "Delayed messages readable",
+		unit:  "short",
+		query: delayedReadableQuery,
+		description: "1 if the service can read the delayed messages table. " +
+			"0 usually means that the table is locked or the database role doesn't have `select` on it.",
+		alert: delayedUnreadableAlert,
 	},
 	{
 		title:       "Uncertain calls",
 		unit:        "short",
 		query:       uncertainCallsQuery,
-		description: "Calls to other services that got no answer, and so may have been executed.",
+		description: "External calls that have no recorded response, so they may or may not have been executed.",
 		alert:       uncertainCallAlert,
 	},
 	{
-		title:       "Stored claims",
-		unit:        "short",
-		query:       promQL(`max by ($service, subscriber) (idempotency_claims)`),
-		description: "The number grows until the retention has passed. Then it follows the traffic.",
+		title: "Stored claims",
+		unit:  "short",
+		query: promQL(`max by ($service, subscriber) (idempotency_claims)`),
+		description: "Number of claims (rows that record processed events). " +
+			"The count grows for one retention period, then rises and falls with traffic.",
 	},
 	{
-		title:       "Overdue claims",
+		title:       "Claim cleanup lag",
 		unit:        "s",
 		query:       overdueClaimsQuery,
-		description: "How much older the oldest claim is than the retention.",
+		description: "How long ago the oldest claim passed the retention period and should have been deleted.",
 		alert:       notPurgedAlert,
 	},
 	{
-		title: "Oldest duplicate, compared with the retention",
+		title: "Oldest duplicate (% of retention period)",
 		unit:  "percentunit",
 		query: duplicateAgeQuery,
-		description: "The age of the oldest duplicate of the last hour. " +
-			"The graph has steps, and 100 % means more than half of the retention.",
+		description: "Age of the oldest duplicate received in the last hour, as a percentage of the retention period. " +
+			"Ages are rounded up to a histogram bucket, so anything over half the period shows as 100%.",
 		alert: retentionTooShortAlert,
 	},
 	{
 		title: "Time per phase (95th percentile)",
 		unit:  "s",
 		query: "histogram_quantile(0.95, " + ratePerSecond("idempotency_phase_seconds_bucket", "le, phase") + ")",
-		description: "A slow claim waits for a connection or for another delivery of the event. " +
-			"A slow commit waits for the disk or a standby.",
+		description: "Time spent claiming the event, running the handler and committing. " +
+			"A slow `claim` phase means waiting for a connection or for another delivery of the same event. " +
+			"A slow `commit` phase means waiting for the disk or a standby.",
 	},
 	{
 		// The query's range bridges a restart, after which the library has to detect the mistake
 		// again.
-		title:       "Mistakes in the wiring",
-		unit:        "short",
-		query:       promQL(`max by ($service, mistake) (last_over_time(idempotency_wiring_mistake[15m]))`),
-		description: "1 for each mistake in the setup of the service that an instance has logged.",
-		alert:       wiringMistakeAlert,
+		title: "Configuration mistakes",
+		unit:  "short",
+		query: promQL(`max by ($service, mistake) (last_over_time(idempotency_wiring_mistake[15m]))`),
+		description: "1 for each configuration mistake that an instance has logged. " +
+			"Search the logs for the text in the `mistake` label to find the fix.",
+		alert: wiringMistakeAlert,
 	},
 	{
-		title:       "Database answers",
+		title:       "Database reachable",
 		unit:        "short",
 		query:       databaseUpQuery,
-		description: "1 if the metrics can read the database.",
+		description: "1 if every instance can read its metrics from the database, 0 if at least one can't.",
 		alert:       databaseDownAlert,
 	},
 }

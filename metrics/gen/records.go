@@ -62,7 +62,7 @@ var recordingRules = []recordingRule{
 		query: promQL(`time() - max by ($service, subscriber) (last_over_time(idempotency_paused_timestamp_seconds[1d]))
 and on ($service, subscriber) (
   idempotency_paused_timestamp_seconds
-  # While no instance can read the database, as during a restart, the pause counts for up to a day.
+  # If no instance can read the database, such as during a restart, assume the pause continues for up to a day.
   or ` + pausedFor + ` unless on ($service) idempotency_store_up == 1
 )`),
 	},
@@ -118,11 +118,11 @@ and on ($service, subscriber) (
 	// as a stall begins.
 	{
 		name: wasBusy,
-		query: `# The value is 1 if the handler had at least 10 events per 5 minutes in 55 of the last 70 minutes.
+		query: `# 1 if the handler finished at least 10 events per 5 minutes during 55 of the last 70 minutes.
 sum_over_time((` + finishedEvents + ` >= bool 10)[70m:1m]) >= bool 55
-# Nothing is recorded while the handler is quiet, so the last value is that of its last event.
+# Record nothing while the handler is idle, so the latest sample dates from its last event.
 and ` + finishedEvents + ` > 0
-# A pause keeps that value, however long it lasts.
+# Carry that sample forward for as long as the handler is paused.
 or last_over_time(` + wasBusy + `[1d]) and ` + pausedFor,
 	},
 }

@@ -30,7 +30,7 @@ var rules = map[string]struct {
 	// TestQuiet has more scenarios.
 	"IdempotencyQuiet": {
 		labels:  map[string]string{"subscriber": "shipping"},
-		summary: "shop: shipping was busy, and has stopped finishing events",
+		summary: "shop: handler shipping has stopped processing events",
 		fires: []scenario{
 			{"BrokerIsLost", "72m", map[string]string{
 				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="processed"}`:    "0+12x60 720x20",
@@ -48,7 +48,7 @@ var rules = map[string]struct {
 	// TestPauseIsNotAFault has what a pause does to the other alerts.
 	"IdempotencyPausedLong": {
 		labels:  map[string]string{"subscriber": "shipping"},
-		summary: "shop: shipping has been paused for 1h 1m 0s",
+		summary: "shop: handler shipping has been paused for 1h 1m 0s",
 		fires: []scenario{
 			{"TwoInstancesSeeThePause", "61m", map[string]string{
 				`idempotency_paused_timestamp_seconds{job="shop", instance="1", subscriber="shipping"}`: "0x70",
@@ -75,7 +75,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyDeadLetter": {
 		labels:  map[string]string{"subscriber": "shipping", "topic": "orders"},
-		summary: "shop: shipping failed to process an event from topic orders",
+		summary: "shop: handler shipping failed to process an event from topic orders",
 		fires: []scenario{
 			{"FirstEventOfATopicFails", "13m", map[string]string{
 				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="failed"}`:    "_x10 1x20",
@@ -113,7 +113,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyParkedLong": {
 		labels:  map[string]string{"name": "ship"},
-		summary: "shop: an event of ship has been parked for 31m 0s",
+		summary: "shop: handler ship has an event that has been parked for 31m 0s",
 		fires: []scenario{
 			{"RetriesKeepFailing", "31m", map[string]string{
 				`idempotency_oldest_parked_timestamp_seconds{job="shop", name="ship"}`: "0x40",
@@ -127,7 +127,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyParkedStuck": {
 		labels:  map[string]string{"name": "ship"},
-		summary: "shop: parked events of ship that wait for a person: 2",
+		summary: "shop: handler ship has parked events that won't be retried automatically (2 in total)",
 		fires: []scenario{
 			{"TwoInstancesSeeTheSameEvents", "1m", map[string]string{
 				`idempotency_parked_events{job="shop", name="ship", waits_for="person", instance="1"}`: "0 2",
@@ -143,7 +143,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyParkedUnserved": {
 		labels:  map[string]string{"name": "ship"},
-		summary: "shop: parked events of ship that no subscriber retries: 3",
+		summary: "shop: handler ship has parked events that no instance is retrying (3 in total)",
 		fires: []scenario{
 			{"SubscriberIsRenamed", "16m", map[string]string{
 				`idempotency_parked_events{job="shop", name="ship", waits_for="retry"}`: "1x20",
@@ -160,7 +160,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyParkingFull": {
 		labels:  map[string]string{"name": "ship"},
-		summary: "shop: ship holds messages, because it cannot park any more",
+		summary: "shop: handler ship is blocked by a message that exceeds a parking limit",
 		fires: []scenario{
 			{"LimitIsReached", "6m", map[string]string{
 				`idempotency_parking_full{job="shop", name="ship"}`: "0 1x10",
@@ -174,7 +174,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyConflict": {
 		labels:  map[string]string{"subscriber": "shipping", "topic": "orders"},
-		summary: "shop: shipping refused an event from topic orders, because another event has the same event ID",
+		summary: "shop: handler shipping rejected a message from topic orders that reuses an event ID with different content",
 		fires: []scenario{
 			{"FirstEventOfAnInstanceConflicts", "11m", map[string]string{
 				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="conflict"}`: "_x10 1x20",
@@ -188,7 +188,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyWaiting": {
 		labels:  map[string]string{"subscriber": "shipping"},
-		summary: "shop: shipping has been working on one event for 6m 0s",
+		summary: "shop: handler shipping has been working on the same event for 6m 0s",
 		fires: []scenario{
 			{"HandlerHangs", "6m", map[string]string{
 				`idempotency_oldest_waiting_timestamp_seconds{job="shop", instance="1", subscriber="shipping"}`: "_ 0x10",
@@ -204,7 +204,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyReturned": {
 		labels:  map[string]string{"subscriber": "shipping", "topic": "orders"},
-		summary: "shop: events from topic orders go back to the broker before shipping has processed them",
+		summary: "shop: handler shipping keeps sending events from topic orders back to the broker unprocessed",
 		fires: []scenario{
 			{"EventOfAQuietTopicLoops", "25m", map[string]string{
 				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="returned"}`: "_x10 1+1x20",
@@ -219,7 +219,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyUnpublished": {
 		labels:  map[string]string{"subscriber": "shipping"},
-		summary: "shop: messages that shipping returned have been unpublished for 31m 0s",
+		summary: "shop: messages returned by handler shipping are still unpublished after 31m 0s",
 		fires: []scenario{
 			{"BrokerRefusesMessages", "31m", map[string]string{
 				`idempotency_oldest_unpublished_timestamp_seconds{job="shop", subscriber="shipping"}`:    "0x60",
@@ -234,7 +234,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyOutboxStuck": {
 		labels:  map[string]string{"outbox": "events"},
-		summary: "shop: a message has waited in outbox events for 6m 0s",
+		summary: "shop: a message has been waiting in outbox events for 6m 0s",
 		fires: []scenario{
 			{"FirstMessageStays", "6m", map[string]string{
 				`idempotency_oldest_outbox_timestamp_seconds{job="shop", instance="1", outbox="events"}`:   "_ 0x32",
@@ -248,7 +248,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyOutboxUnreadable": {
 		labels:  map[string]string{"outbox": "events"},
-		summary: "shop: the service may not read its outbox events",
+		summary: "shop: the service doesn't have permission to read outbox events",
 		fires: []scenario{
 			{"GrantIsRevoked", "6m", map[string]string{
 				`idempotency_outbox_readable{job="shop", outbox="events"}`:   "1 0x10",
@@ -261,7 +261,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyDelayedMessagesOverdue": {
 		labels:  map[string]string{"outbox": "events"},
-		summary: "shop: a delayed message of outbox events is overdue by 6m 0s",
+		summary: "shop: a delayed message in outbox events is overdue by 6m 0s",
 		fires: []scenario{
 			{"OptionIsRemoved", "6m", map[string]string{
 				`idempotency_delayed_overdue_seconds{job="shop", instance="1", outbox="events"}`:   "0+60x10",
@@ -285,7 +285,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyDelayedMessagesUnreadable": {
 		labels:  map[string]string{"outbox": "events"},
-		summary: "shop: the service cannot read the delayed messages of outbox events",
+		summary: "shop: the service can't read the delayed messages in outbox events",
 		fires: []scenario{
 			{"GrantIsRevoked", "6m", map[string]string{
 				`idempotency_delayed_readable{job="shop", outbox="events"}`:   "1 0x10",
@@ -300,7 +300,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyWiringMistake": {
 		labels:  map[string]string{"mistake": "handler waits for itself"},
-		summary: "shop: handler waits for itself",
+		summary: "shop: configuration mistake detected: handler waits for itself",
 		fires: []scenario{
 			{"LoggedOnceBeforeTheFirstScrape", "60m", map[string]string{`idempotency_wiring_mistake{job="shop", mistake="handler waits for itself"}`: "1x60"}},
 			{"InstanceRestarts", "10m", map[string]string{`idempotency_wiring_mistake{job="shop", mistake="handler waits for itself"}`: "1 stale"}},
@@ -310,7 +310,7 @@ var rules = map[string]struct {
 		},
 	},
 	"IdempotencyUncertainCall": {
-		summary: "shop: calls to other services that may have been executed: 2",
+		summary: "shop: external calls have no recorded response and may or may not have been executed (2 in total)",
 		fires: []scenario{
 			{"CallsHaveNoAnswer", "5m", map[string]string{
 				`idempotency_uncertain_calls{job="shop", instance="1"}`: "2x10",
@@ -324,7 +324,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyNotPurged": {
 		labels:  map[string]string{"subscriber": "shipping"},
-		summary: "shop: old claims of shipping should have been deleted 1d 4h 0m 0s ago",
+		summary: "shop: handler shipping has expired claims that should have been deleted 1d 4h 0m 0s ago",
 		fires: []scenario{
 			{"ClaimsExpireFasterThanTheyAreDeleted", "4h", map[string]string{
 				`idempotency_oldest_claim_timestamp_seconds{job="shop", subscriber="shipping"}`: "-186000+55x300",
@@ -369,7 +369,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyRetentionTooShort": {
 		labels:  map[string]string{"subscriber": "shipping"},
-		summary: "shop: shipping got a duplicate shortly before its claim would have been deleted",
+		summary: "shop: handler shipping received a duplicate more than halfway through the retention period",
 		fires: []scenario{
 			{"FirstEventOfAnInstanceIsAnOldDuplicate", "11m", map[string]string{
 				`idempotency_duplicate_age_seconds_bucket{job="shop", subscriber="shipping", le="43200"}`: "_x10 0x20",
