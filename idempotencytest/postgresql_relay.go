@@ -10,7 +10,7 @@ import (
 
 // pgInjectedErrorSQL replaces a statement that's meant to fail. The server raises the error, so it
 // aborts the transaction just as a real lock timeout would.
-const pgInjectedErrorSQL = `do $$ begin raise exception 'a fault of this test' using errcode = 'lock_not_available'; end $$`
+const pgInjectedErrorSQL = `do $$ begin raise exception 'idempotencytest: simulated database error' using errcode = 'lock_not_available'; end $$`
 
 // pgRelay forwards the traffic of one connection through a [pgProxy].
 //

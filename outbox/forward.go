@@ -38,7 +38,7 @@ const (
 )
 
 // errPublisherHung is logged while a call to the broker's publisher is overdue.
-var errPublisherHung = errors.New("the publisher has not returned")
+var errPublisherHung = errors.New("the publisher's Publish call hasn't returned")
 
 // Forward forwards stored messages like [Publisher.Start], but blocks until ctx is canceled and
 // then returns nil. Any remaining messages stay in the table. If logger is nil, Forward uses the
@@ -252,7 +252,7 @@ func (f *forwarder) publishAsync(topic string, msg *message.Message) <-chan erro
 
 	go func() {
 		// Only runtime.Goexit leaves this initial value unchanged.
-		err := errors.New("the publisher has ended its goroutine")
+		err := errors.New("the publisher called runtime.Goexit instead of returning")
 		defer func() {
 			if r := recover(); r != nil {
 				err = fmt.Errorf("the publisher panicked: %v\n%s", r, debug.Stack())

@@ -65,7 +65,7 @@ func (b *Breaker) admit() error {
 
 	isOpen := b.failures >= breakerThreshold
 	if isOpen && time.Since(b.lastCall) < breakerTrialInterval {
-		return fmt.Errorf("not called, because earlier calls failed: %w", b.lastErr)
+		return fmt.Errorf("the circuit breaker skipped this call because earlier calls failed: %w", b.lastErr)
 	}
 
 	b.lastCall = time.Now()

@@ -179,8 +179,9 @@ func (h *messageHooks) NotPublished(err error) {
 // subscriber ID.
 func (h *messageHooks) checkSubscriberID(subscriberID string) error {
 	if h.sub.nameIsSubscriberID && subscriberID != h.sub.name {
-		return fmt.Errorf("%w: an outer idempotency middleware uses subscriber ID %q in place of %q; "+
-			"remove it, and use only Install", fault.ErrSetup, subscriberID, h.sub.name)
+		return fmt.Errorf("%w: a second idempotency middleware wraps this handler "+
+			"and uses subscriber ID %q instead of %q; remove that middleware and use only Install",
+			fault.ErrSetup, subscriberID, h.sub.name)
 	}
 
 	// The event was parked under this name with another subscriber ID. If it ran here, that

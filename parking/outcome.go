@@ -15,14 +15,14 @@ import (
 // These errors describe a delivery that went wrong outside the middleware.
 var (
 	errBypassed = errors.New("the message was acked or nacked before it reached the idempotency middleware; " +
-		"install that on the handler, and check outer middleware")
+		"make sure the middleware is installed on this handler and that no outer middleware acks or nacks early")
 
-	errIncomplete = errors.New("the retry was not completed; " +
-		"see the log for errors of outer middleware, the publisher or the database")
+	errIncomplete = errors.New("the retry didn't finish; " +
+		"check the log for errors from the database, the publisher or outer middleware")
 
-	errCrashLoop = errors.New("several retries in a row never ended, so this event may crash the process, " +
-		"or the database did not save their results; " +
-		"look for fatal errors, a lack of memory, or errors of the database")
+	errCrashLoop = errors.New("several retries in a row never finished, " +
+		"so either this event is crashing the process or the results couldn't be saved; " +
+		"check the log for crashes, out-of-memory kills and database errors")
 )
 
 // retryOutcome combines what the middleware reported about a retry with what the router did with

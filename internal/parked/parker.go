@@ -147,7 +147,7 @@ func (p *Parker) Admit(retention *time.Duration) error {
 	}
 
 	if !p.gate.IsChecked {
-		return fmt.Errorf("%w: the middleware and parking have different stores; give both the same one",
+		return fmt.Errorf("%w: the middleware and parking use different stores; pass the same store to both",
 			fault.ErrSetup)
 	}
 
@@ -167,16 +167,17 @@ func (p *Parker) Admit(retention *time.Duration) error {
 // earlier claim on its event ID.
 func checkExpiredClaim(retry *Leased, retention *time.Duration) error {
 	if retry.isConflict() {
-		return fmt.Errorf("%w: the first event's claim is gone; "+
-			"look up this one on the operator page for the next steps", fault.ErrConflict)
+		return fmt.Errorf("%w: the original event's claim no longer exists; "+
+			"search for the event ID in the web UI to see what to do next", fault.ErrConflict)
 	}
 
 	// If the claim is missing within the retention period, an operator wants the event to be
 	// processed again.
 	isPastRetention := retention != nil && retry.Waited >= *retention
 	if retry.DespiteClaim && isPastRetention {
-		return fmt.Errorf("%w: its handler has committed before, and its claim is gone; "+
-			"check its effects, and discard it", fault.ErrTooOld)
+		return fmt.Errorf("%w: this event may be partly processed, "+
+			"because its handler has committed before and its claim has since expired; "+
+			"check the handler's writes, then discard the event", fault.ErrTooOld)
 	}
 
 	return nil

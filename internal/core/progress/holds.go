@@ -14,7 +14,7 @@ import (
 // has its own log lines for them.
 const (
 	reasonRetry      fault.Reason = "a retry"
-	reasonRedelivery fault.Reason = "a delivery that does not go back to the broker"
+	reasonRedelivery fault.Reason = "the broker to redeliver an event that keeps failing"
 )
 
 // Holds records which events are waiting, why, and since when.

@@ -140,7 +140,7 @@ func (t *Table) Identify(ctx context.Context, e parked.Leased, eventID string, f
 	if sqlstate.IsDataException(err) {
 		// The database would reject the claim for the same reason, so the event must not wait as it
 		// would for an outage.
-		return fmt.Errorf("%w: the database cannot store it: %w", fault.ErrInvalidKey, err)
+		return fmt.Errorf("%w: the database can't store this ID: %w", fault.ErrInvalidKey, err)
 	}
 	if err != nil {
 		return tables.WrapError("save the ID of a parked event", err)
