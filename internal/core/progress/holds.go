@@ -14,7 +14,7 @@ import (
 // has its own log lines for them.
 const (
 	reasonRetry      fault.Reason = "a retry"
-	reasonRedelivery fault.Reason = "the broker to redeliver an event that keeps failing"
+	reasonRedelivery fault.Reason = "a redelivery to succeed"
 )
 
 // Holds records which events are waiting, why, and since when.

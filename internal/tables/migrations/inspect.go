@@ -28,7 +28,7 @@ const (
 var featureByVersion = map[int]string{
 	FailuresVersion:  "the list of failed events",
 	openCallsVersion: "the index of open calls",
-	changesVersion:   "the record of changes by people",
+	changesVersion:   "the audit log",
 }
 
 var errNoShardKey = fmt.Errorf("%w: the keyspace is sharded, or the library's tables were created with a shard key; "+
