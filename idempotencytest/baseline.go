@@ -153,7 +153,7 @@ func (t *crashTest) logLeftOutHandlers() {
 	handlers := slices.Sorted(slices.Values(t.baseline.leftOutHandlers))
 	for _, handler := range slices.Compact(handlers) {
 		t.logNotTried(fmt.Sprintf("handler %q", handler),
-			"the middleware isn't installed on this handler; to test it, pass its name to Install")
+			"the middleware isn't installed on this handler; if it should be, pass the handler's name to Install")
 	}
 }
 

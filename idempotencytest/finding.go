@@ -42,7 +42,7 @@ func anyOf(causes ...string) string {
 const (
 	fixInMemoryState = "if the result depends on in-memory state such as a counter, " +
 		"store that state in a table as part of the handler's transaction " +
-		"(a crash loses it even if you use AfterCommit); " +
+		"(a crash loses in-memory state even if you use AfterCommit); " +
 		"if that state triggers an external call, publish a message and make the call from a downstream handler"
 
 	fixPublishing = "publish through the outbox (outbox.OpenPublisher) with the handler's context set on the message, " +
@@ -125,8 +125,8 @@ func (t *crashTest) explainOutput(r *run, want, got []string, fix string) string
 	// A crash at the commit loses both in-memory state and the work that follows the commit. The
 	// two look the same from outside, so name both.
 	if len(got) < len(want) && r.scenario.fault.isCrashAtEventCommit() {
-		sentAfterCommit := "the simulated crash came right after the commit, " +
-			"so anything the service sends later (from AfterCommit, for example) is lost; " + fix
+		sentAfterCommit := "the simulated crash came right after the commit; " +
+			"if the service sends the missing output after the commit (from AfterCommit, for example), " + fix
 		return anyOf(sentAfterCommit, fixInMemoryState)
 	}
 	return t.explainDiffs(r, nil)

@@ -116,7 +116,7 @@ func (m *mysql) killSessions() error {
 		case <-ticker.C:
 		case <-deadline:
 			return fmt.Errorf("can't reset the test database: sessions %v are still connected to %s after %v; "+
-				"close your service's connections in Service.Cleanup",
+				"close those sessions",
 				sessions, m.name, killTimeout)
 		}
 	}

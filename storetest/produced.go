@@ -89,7 +89,7 @@ func testProducedOwnership(t *testing.T, s *suite) {
 
 	select {
 	case <-second[0].Acked():
-		require.FailNow(t, "Claim returned the same *message.Message twice; each record must have its own copy")
+		require.FailNow(t, "Claim returned a message that's already acked; records must not share a message or its ack state")
 	default:
 	}
 }
