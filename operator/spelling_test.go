@@ -3,7 +3,6 @@ package operator_test
 import (
 	"fmt"
 	"html"
-	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
@@ -20,11 +19,7 @@ func (s *site) takeBack(t *testing.T, out string) {
 	match := regexp.MustCompile(`take it back with:\n  idempotency (.*)`).FindStringSubmatch(out)
 	require.NotNil(t, match, out)
 
-	printed, err := exec.CommandContext(t.Context(), "bash", "-c", `printf '%s\0' `+match[1]).Output()
-	require.NoError(t, err)
-
-	args := strings.Split(strings.TrimSuffix(string(printed), "\x00"), "\x00")
-	s.run(t, args...)
+	s.run(t, shellWords(t, match[1])...)
 }
 
 func TestUnknownSubscriberIsAcceptedWithAWarning(t *testing.T) {
