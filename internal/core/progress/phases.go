@@ -98,8 +98,8 @@ func (w *Watch) logIfSelfWaiting(ctx context.Context, tx SelfWaiter) (hasLogged 
 		return false
 	}
 
-	line := logs.RecordMistake(logs.SelfWait,
-		"idempotency: handler waits for itself; it needs a lock or connection that its own transaction is holding")
+	line := logs.RecordMistake(logs.SelfWait, "idempotency: handler waits for itself; "+
+		"either it needs a lock that its own transaction is holding, or the connection pool is exhausted")
 	w.Outages.Logger.Error(line, err, w.logFields())
 	return true
 }

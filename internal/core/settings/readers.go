@@ -89,8 +89,8 @@ func (r *reader) logCompetitor(other *reader) {
 		label = logs.SharedSubscriber
 	}
 
-	line := string(label) + "; give the newer handler its own consumer group or queue, " +
-		"or remove it if both handlers do the same work (see docs/guides/handlers.md#add-a-handler)"
+	line := string(label) + "; if both handlers do the same work, keep only one; " +
+		"otherwise, give the newer handler its own consumer group or queue (see docs/guides/handlers.md#add-a-handler)"
 	reason := fmt.Errorf("handlers %q and %q both consume from %s", r.Name, other.Name, r.source.Name)
 	r.log(logs.RecordMistake(label, line), reason)
 }

@@ -83,7 +83,7 @@ func (r *reader) logUnsafeSettings(s compat.Settings) {
 	if s.HasNoGroup {
 		r.log("the subscriber has no consumer group; "+
 			"set ConsumerGroup (see docs/guides/kafka.md#an-existing-subscriber)",
-			errors.New("without a consumer group, Kafka can't redeliver events that were unfinished at shutdown"))
+			errors.New("without a consumer group, Kafka doesn't remember which events were left unfinished"))
 	}
 
 	if s.StartsAtNewest {

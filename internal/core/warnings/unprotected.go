@@ -44,7 +44,7 @@ var missWarnings = [...]struct {
 		label: logs.OtherStore,
 		cause: errUnprotected,
 		line: "idempotency: handler wrote through the DB of another store, so a retry repeats that write; " +
-			"use the DB of the store that you passed to idempotency.New, " +
+			"use the DB of the store that holds the event's claim, " +
 			"or give each database its own handler (see docs/guides/stores.md#two-databases)",
 	},
 	handlerctx.NoMessageContext: {
