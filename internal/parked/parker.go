@@ -175,9 +175,9 @@ func checkExpiredClaim(retry *Leased, retention *time.Duration) error {
 	// processed again.
 	isPastRetention := retention != nil && retry.Waited >= *retention
 	if retry.DespiteClaim && isPastRetention {
-		return fmt.Errorf("%w: this event may be partly processed, "+
+		return fmt.Errorf("%w: this event may already be partly or fully processed, "+
 			"because its handler has committed before and its claim has since expired; "+
-			"check the handler's writes, then discard the event", fault.ErrTooOld)
+			"check the handler's writes and other effects, then discard the event", fault.ErrTooOld)
 	}
 
 	return nil

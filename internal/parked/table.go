@@ -25,7 +25,7 @@ var (
 	// ErrNoAccess means that the database role can't read the parking tables, so there may be
 	// parked events that it can't see.
 	ErrNoAccess = errors.New("this role may not read the tables idempotency_parked and idempotency_parked_name; " +
-		"grant it SELECT on both")
+		"grant access to both (see docs/tables.md#privileges)")
 
 	// ErrMissingOrNoAccess is MySQL's equivalent of ErrNoAccess. MySQL doesn't tell a user without
 	// access whether a table exists.
