@@ -57,7 +57,7 @@ func newUnroutedError(exchange, routingKey string) error {
 	}
 
 	return unroutedError(fmt.Sprintf("no queue is bound to exchange %q with routing key %q; "+
-		"bind a queue, or wrap the publisher in AllowUnrouted to drop such messages", exchange, routingKey))
+		"bind a queue, or list this topic in AllowUnrouted to drop its unrouted messages", exchange, routingKey))
 }
 
 // Error implements error.
