@@ -226,7 +226,7 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: handler {{ $labels.subscriber }} has been working on the same event for {{ $value | humanizeDuration }}"
       description: |-
-        An event has been in progress for more than 5 minutes. Either it's being held (kept unacked and retried) during an outage, or its handler is still running.
+        An event has been in progress for more than 5 minutes. Either it's being held (kept unacked and retried), usually because of an outage, or its handler is still running.
 
         Impact: The event is delayed, and may be blocking the events behind it.
 
@@ -433,5 +433,5 @@ groups:
 
         1. If only some instances are affected, the database is up, and `idempotency status` may look normal. Search those instances' logs for `messages wait for`. Fix their network access or credentials, or stop them so that the healthy instances take over.
         2. If all instances are affected, run `idempotency status` with the service's `DATABASE_URL` to see the error, then fix the database.
-        3. If events are still being processed, only the metrics are failing. Check the connection pool and database privileges of the store you pass to `metrics.New`.
+        3. If the affected instances are still processing events, only the metrics are failing. Check the connection pool and database privileges of the store you pass to `metrics.New`.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydatabasedown

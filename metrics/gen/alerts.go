@@ -130,7 +130,8 @@ var waitingAlert = &alert{
 	summary: "{{ $labels.job }}: handler {{ $labels.subscriber }} has been working on the same event " +
 		"for {{ $value | humanizeDuration }}",
 	problem: "An event has been in progress for more than 5 minutes. " +
-		"Either it's being held (kept unacked and retried) during an outage, or its handler is still running.",
+		"Either it's being held (kept unacked and retried), usually because of an outage, " +
+		"or its handler is still running.",
 	impact: "The event is delayed, and may be blocking the events behind it.",
 	steps: []string{
 		"Search the logs for `messages wait for`, " +

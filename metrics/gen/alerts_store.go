@@ -201,7 +201,7 @@ var databaseDownAlert = &alert{
 			"Fix their network access or credentials, or stop them so that the healthy instances take over.",
 		"If all instances are affected, run `idempotency status` with the service's `DATABASE_URL` to see the error, " +
 			"then fix the database.",
-		"If events are still being processed, only the metrics are failing. " +
+		"If the affected instances are still processing events, only the metrics are failing. " +
 			"Check the connection pool and database privileges of the store you pass to `metrics.New`.",
 	},
 }

@@ -74,7 +74,7 @@ var panels = []panel{
 		unit:  "short",
 		query: deadLetters,
 		description: "Events that failed every attempt or were rejected in the last 15 minutes. " +
-			"Drops to 0 once all of them have been processed.",
+			"Drops to 0 if none were rejected and all of them have since been processed.",
 		alert: deadLetterAlert,
 	},
 	{
