@@ -12,7 +12,7 @@ import (
 
 var (
 	errRestart = errors.New("the handler needs a different isolation level; " +
-		"return this error, and the middleware will rerun the handler at that level")
+		"return this error, and the middleware will rerun the handler")
 	errTwoLevels = refusal{
 		error: errors.New("BeginTx: transactions within one event can't use different isolation levels; " +
 			"use WithIsolation to run this handler at the higher level"),

@@ -28,7 +28,7 @@ func (t *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limi
 	})
 	if errors.Is(err, tables.ErrTooLong) {
 		reason := fmt.Sprintf("its size is %d bytes, which can double when it's sent to MySQL; "+
-			"raise the server's max_allowed_packet",
+			"raise the server's max_allowed_packet and restart your service",
 			event.size.bytes)
 		return t.rejectTooLarge(ctx, event.Name, reason)
 	}
