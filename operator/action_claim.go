@@ -19,7 +19,7 @@ var forgetAction = action{
 	successText: "The claim was deleted, so the handler will process the event the next time it's delivered, " +
 		"after any newer events. To have it delivered, replay it, resend it with the same event ID, " +
 		"or move it from the dead-letter queue back to its topic.",
-	auditPhrase: "deleted the claim so that the event can be processed again",
+	auditPhrase: "deleted the event's claim",
 	argsHelp:    "a subscriber ID and the full ID of a processed event",
 
 	kind:    kindEvent,

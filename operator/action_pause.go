@@ -100,7 +100,7 @@ func prepareResume(ctx context.Context, store Store, c *change) error {
 	if isPaused {
 		c.Caution = pauseHistory(ctx, store, c.Owner, pausedAt)
 	} else if statsErr == nil {
-		c.Caution = "This handler isn't paused, so it may already be processing events."
+		c.Caution = "This handler isn't paused, so it may have been processing events."
 	}
 	return nil
 }

@@ -148,7 +148,7 @@ func (c *cli) scheduleRestartHint() (cancel func()) {
 
 		fmt.Fprintf(c.out, "A running handler seems to have this event locked. "+
 			"If the handler is hung, restart its instance now; this command will wait for up to %s.\n"+
-			"If it's still waiting after the restart, another handler got to the event first, "+
+			"If it's still waiting after the restart, a redelivery has locked the event again, "+
 			"so keep all instances stopped until this command finishes.\n",
 			display.Plural(int(cliSkipTimeout.Minutes()), "minute"))
 	})

@@ -99,7 +99,8 @@ func setOnce(target *string) func(value string) error {
 func (f cliFlags) checkToken(act action) error {
 	acceptsToken := f.yes && act.usesToken()
 	if f.token != "" && !acceptsToken {
-		return fmt.Errorf("%w; --token only works with --yes, on a group of events or with discard-key", errRefused)
+		return fmt.Errorf("%w; --token needs --yes, "+
+			"and only works with retry-group, discard-group, dismiss-group and discard-key", errRefused)
 	}
 
 	// For a group, an empty token is documented to select all the current members.

@@ -60,7 +60,8 @@ func (c *cli) confirmForget(ctx context.Context, claims *claimRange) error {
 	if total == 0 {
 		fmt.Fprintln(c.out,
 			"Caution: there are no claims to delete. "+
-				"Unless you've already deleted them, check the subscriber ID and the time.")
+				"Unless you've already deleted them, check the subscriber ID and the time."+
+				suggestSubscriber(ctx, c.store, claims.subscriberID))
 	}
 	if counts.kept > 0 {
 		if err := c.showKeptEvents(ctx, claims, counts.kept); err != nil {

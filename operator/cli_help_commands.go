@@ -119,7 +119,7 @@ running, the pause stays in effect.`,
 		usages: []string{"forget SUBSCRIBER ID", "forget SUBSCRIBER --since TIME"},
 		description: `Delete an event's claim, so the handler processes the event again the next time it's delivered. Undo
 the handler's earlier writes first, or they'll be applied twice. The event will run out of order,
-after any newer events.
+after any newer events. Any unpublished messages that the handler returned for it are deleted.
 
 To replay events in order, pause the handler and use --since, which deletes its claims from TIME
 onward. Follow the steps in docs/guides/recover.md.`,
@@ -134,7 +134,7 @@ onward. Follow the steps in docs/guides/recover.md.`,
 		description: `Ask a running instance to retry a parked event now. If the retry succeeds, any events waiting behind
 it are processed next. ID is the event ID, the parked event's number, or a group ID from the status
 command.`,
-		flags:    []string{yesFlagHelp, noPayloadsFlagHelp},
+		flags:    []string{yesFlagHelp},
 		examples: []string{"retry shipping.create-label order-placed/O-104"},
 	},
 	retryGroupName: {
@@ -165,7 +165,7 @@ pass - as FILE and add --yes.`,
 		description: `Delete a parked event without processing it, so the events waiting behind it can continue.
 Redeliveries of the event are skipped. ID is the event ID, the parked event's number, or a group ID
 from the status command. This can't be undone, so to keep a copy, run export first.`,
-		flags:    []string{yesFlagHelp, noPayloadsFlagHelp},
+		flags:    []string{yesFlagHelp},
 		examples: []string{"discard-parked shipping.create-label order-placed/O-104"},
 	},
 	discardGroupName: {
@@ -179,7 +179,7 @@ command. This can't be undone, so to keep a copy, run group --json first.`,
 		usages: []string{"discard-key SUBSCRIBER ID"},
 		description: `Delete a parked event and every event waiting behind it, without processing them. ID is the event ID
 or the parked event's number. This can't be undone, so to keep a copy, run export first.`,
-		flags:    []string{yesFlagHelp, tokenFlagHelp, noPayloadsFlagHelp},
+		flags:    []string{yesFlagHelp, tokenFlagHelp},
 		examples: []string{"discard-key shipping.create-label order-placed/O-104"},
 	},
 	skipName: {
@@ -187,7 +187,7 @@ or the parked event's number. This can't be undone, so to keep a copy, run expor
 		description: `Skip an event that keeps failing, or that crashes or hangs your service. Its future deliveries are
 acked without running the handler. If a hung handler has the event locked, the command waits for you
 to restart that instance. To process the event later, run forget and resend it.`,
-		flags:    []string{yesFlagHelp, noPayloadsFlagHelp},
+		flags:    []string{yesFlagHelp},
 		examples: []string{"skip shipping.create-label order-placed/O-104"},
 	},
 	dismissName: {
@@ -231,7 +231,7 @@ processed. This can't be undone. To discard a parked event, use discard-parked i
 		usages: []string{"discard-outbox OUTBOX NUMBER", "discard-outbox OUTBOX --topic TOPIC [--save FILE]"},
 		description: `Delete a message that's blocking an outbox, or all of a topic's waiting and delayed messages. The
 status command shows the outbox's name and the blocked message's number. This can't be undone, so to
-keep a copy, run outbox --json first, or use --save with --topic.`,
+keep a copy, run outbox OUTBOX NUMBER --json first, or use --save with --topic.`,
 		flags: []string{topicFlagHelp, saveFlagHelp, yesFlagHelp},
 		examples: []string{
 			"discard-outbox idempotency_outbox 4711",

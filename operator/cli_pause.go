@@ -46,7 +46,7 @@ func (c *cli) runPause(ctx context.Context, req changeRequest) error {
 		"because an idle instance without it can't be detected and would still process its next event."
 	if paused.LastProcessed.IsZero() {
 		notice = "Can't confirm that a handler has stopped, " +
-			"because no events have been processed under this subscriber ID. " +
+			"because no processed events were found for this subscriber ID. " +
 			`Unless the handler is new, run "idempotency status" to check the ID.`
 	}
 	_, err = fmt.Fprintln(c.out, notice)

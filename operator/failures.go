@@ -70,7 +70,7 @@ func (f failure) isLooping() bool {
 func (f failure) State() string {
 	switch {
 	case f.IsOverflow():
-		return fmt.Sprintf("The list of failures for %s is full, so it no longer shows %s. "+
+		return fmt.Sprintf("The list of failures for %s filled up, so it no longer shows %s. "+
 			"Check your dead-letter queue.",
 			display.Line(f.SubscriberID), display.Plural(f.Times, "older event"))
 	case f.isLooping():

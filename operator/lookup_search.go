@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	noSearchResultText = "No matches were found. Try the full event ID, " +
+	noSearchResultText = "No matches were found, but the event may still have been processed. Try its full ID, " +
 		"such as order-placed/O-104 (for a CloudEvent, the source and id separated by a space), " +
 		"or a call's name and operation key, such as payment.capture/O-104. " +
 		"An event won't show up if it's still being processed or its claim has expired. " +
 		"The search doesn't cover payloads or outboxes."
 
-	maybeDroppedText = " The event may also have failed and then been dropped from the list of failures, which is full."
+	maybeDroppedText = " The event may also have failed and then been dropped when the list of failures filled up."
 )
 
 // search is the lookup behind the search box and the event command. It finds three things:

@@ -86,7 +86,7 @@ func (e *parkedEvent) MayCorrect() bool {
 func (e *parkedEvent) Advice() string {
 	switch {
 	case e.isDue():
-		return "This event is parked, and is being retried now or is about to be."
+		return "This event is parked, and its retry is due or already running."
 	case e.State == parking.Behind:
 		return "This event is parked behind an earlier event with the same ordering key. " +
 			"It will run once the earlier event has been processed or discarded."

@@ -48,9 +48,12 @@ func (g parkedGroup) Label() string {
 	var parts []string
 	for _, count := range counts {
 		label := parkedStateLabels[count.state]
-		if count.events == g.Events {
+		switch {
+		case count.events == g.Events:
 			parts = append(parts, label)
-		} else if count.events > 0 {
+		case count.events > 1 && count.state == parking.Stuck:
+			parts = append(parts, display.Count(count.events)+" need attention")
+		case count.events > 0:
 			parts = append(parts, display.Count(count.events)+" "+label)
 		}
 	}

@@ -48,7 +48,7 @@ func (p pausedHandler) State() string {
 		return text + "However, it processed an event " + display.Ago(p.LastProcessed) + ", " +
 			"so an instance may be ignoring the pause. " +
 			"Check that every instance uses WithPause and Install, " +
-			"and stop any that don't before you change the handler's data. " +
+			"and stop any that ignore the pause before you change the handler's data. " +
 			"An instance that ignores a pause says so in its log."
 	case !p.hasStopped():
 		return text + "It may still be finishing the events that were in progress."
@@ -56,7 +56,7 @@ func (p pausedHandler) State() string {
 		return text + "The broker may delete old events while it's paused, " +
 			"so ask the person who paused it whether it can be resumed."
 	case p.LastProcessed.IsZero():
-		return text + "No events have been processed under this subscriber ID, " +
+		return text + "No processed events were found for this subscriber ID, " +
 			"but a handler that uses it will stay paused."
 	default:
 		return text + "None of its events, including parked ones, will be processed until it's resumed."

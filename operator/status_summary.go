@@ -144,7 +144,7 @@ func (s *status) Limitations() string {
 	}
 
 	if !s.hasFailureLog {
-		text += "Failed events aren't listed, because this store doesn't record them. "
+		text += "Failed events aren't listed, because this store doesn't record them, so check your logs. "
 	}
 	text += "Events that are held in a consumer's memory, for example during a database outage " +
 		"or while a handler hangs, only show up in your alerts and logs."

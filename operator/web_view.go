@@ -88,7 +88,8 @@ func errorView(err error) view {
 		return messageView(http.StatusConflict, "This change can't be made.", err.Error())
 	}
 
-	detail := err.Error() + ". The change may still have been saved, so check before you try again."
+	detail := err.Error() + ". If you submitted the change, it may still have been saved, " +
+		"so check before you try again."
 	return messageView(http.StatusInternalServerError, "The database didn't confirm the change.", detail)
 }
 
