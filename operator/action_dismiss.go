@@ -15,7 +15,7 @@ var dismissAction = action{
 	successText: "The failed event was dismissed.",
 	auditPhrase: "dismissed the failed event",
 	argsHelp: "a subscriber ID and a failed event's ID or group; " +
-		"a parked event can't be dismissed, so retry or discard it instead",
+		"a parked event can't be dismissed, but it leaves the list when its retry succeeds",
 	groupAction: dismissGroupName,
 
 	kind:    kindEvent,

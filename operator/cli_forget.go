@@ -109,7 +109,7 @@ func (c *cli) executeForget(ctx context.Context, claims *claimRange) error {
 
 	// The deletion can fail partway through, and the claims deleted until then stay deleted.
 	if err == nil || result.deleted > 0 {
-		fmt.Fprintf(c.out, "Deleted %s. The events will be processed again only if the broker redelivers them.\n",
+		fmt.Fprintf(c.out, "Deleted: %s. The events will be processed again only if the broker redelivers them.\n",
 			display.Plural(result.deleted, "claim"))
 	}
 

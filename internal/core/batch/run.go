@@ -130,7 +130,7 @@ func (r *Runner) logFailure(h *Handler, b *batch, part []*Member, err error) {
 	fields := h.logFields(part[0].Claim.SubscriberID)
 	fields["events"] = len(part)
 	fields["err"] = err.Error()
-	r.Logger.Info("idempotency: batch failed; its events run again in smaller batches", fields)
+	r.Logger.Info("idempotency: batch failed; its events run again in smaller ones", fields)
 }
 
 // narrowSuspects counts a failed part against its members. Those that the search has already

@@ -109,7 +109,7 @@ func (r *Retention) purge(subscriberID string, run purgeRun) {
 		// ctx.Err.
 		timedOut := !time.Now().Before(deadline)
 		if deleted == 0 || !timedOut {
-			const line = "idempotency: purge failed to delete expired claims; the next purge will run in an hour"
+			const line = "idempotency: purge failed; the next one follows in an hour"
 			r.Logger.Error(line, err, fields)
 			return
 		}
