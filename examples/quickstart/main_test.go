@@ -39,6 +39,6 @@ orders           10                    10
 deliveries       20                    20
 labels           20                    10
 
-To open the operator page, run: make operate
+To open the web UI, run: make operate
 `, out.String())
 }

@@ -63,7 +63,7 @@ func startExample(t *testing.T) string {
 	t.Cleanup(func() { _ = cmd.Wait() })
 	line, err := bufio.NewReader(stdout).ReadString('\n')
 	require.NoError(t, err)
-	return strings.TrimSpace(strings.TrimPrefix(line, "Open the operator page:"))
+	return strings.TrimSpace(strings.TrimPrefix(line, "Open the web UI:"))
 }
 
 // savePicture saves the top of the page in the manual. The height is a JavaScript expression.
