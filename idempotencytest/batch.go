@@ -263,8 +263,8 @@ func (b *batchTest) logIfReordered(want, got *run) {
 		return
 	}
 
-	b.logNotTried("event order within a batch", b.description()+
-		" was applied in reverse order, which AddBatchHandler and Service.Handle allow; "+
+	b.logNotTried("event order within a batch", b.description()+" was applied in reverse order, "+
+		"which is fine for an unordered batch handler such as the one that Service.Handle adds; "+
 		"if your service uses AddOrderedBatchHandler, build your own router instead of calling Service.Handle")
 }
 

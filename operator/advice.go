@@ -67,10 +67,13 @@ var (
 
 var (
 	overdueAdvice = advice{
-		Lead: "Some delayed messages are overdue, so check that an instance is running with outbox.WithDelays.",
-		More: "If their outbox is stuck too, fix that first, and the delayed messages will follow. " +
-			"If the row number keeps changing, messages are going out, but many fell due at once. " +
-			"Otherwise, look for an error in the instance's log.",
+		Lead: "Delayed messages are overdue, usually because the outbox is stuck or no instance is running " +
+			"with outbox.WithDelays.",
+		More: "If the outbox is stuck, fix that first, and the delayed messages will follow. " +
+			"If the row number next to the due time changes when you check again, " +
+			"the outbox is just catching up with a burst of messages. " +
+			"Otherwise, check that a running instance forwards this outbox with outbox.WithDelays, " +
+			"and look for errors in its log.",
 	}
 
 	unreadableDelayedAdvice = advice{
@@ -87,9 +90,10 @@ func quietCauses() []string {
 	return []string{
 		"If no events are waiting, check that the producer is still publishing.",
 		"If events are waiting, check that the service is running and healthy, and look for broker errors in its log.",
-		`If the log says "messages wait for", a lock, a missing privilege or a hung handler is holding up events.`,
-		"If every event is failing or is a duplicate, the handler also looks quiet. " +
-			"Check the failed events here, and the idempotency_attempts_total metric.",
+		`Search the log for "messages wait for", which shows whether a lock, ` +
+			"a missing privilege or a hung handler is holding up events.",
+		"A handler is also marked as quiet if all its events are failing or are duplicates. " +
+			"Check the list of failed events and the idempotency_attempts_total metric.",
 		"If you renamed or removed the handler, ignore this warning. It clears after a day.",
 	}
 }

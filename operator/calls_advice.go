@@ -65,7 +65,7 @@ func (c call) advice(errorText string) string {
 			changedRequestAdvice
 
 	case strings.Contains(errorText, fault.UnusedAnswerText), strings.Contains(errorText, fault.ChangingKeyText):
-		return "The handler doesn't make call " + id + " every time it runs. " +
+		return "The handler requested call " + id + " on one run but not on the next. " +
 			"Fix the handler so that it uses the same operation key on every run. " +
 			"Also check what the provider has already done, because each new operation key makes the call again."
 

@@ -87,7 +87,7 @@ func (c *cli) confirmForget(ctx context.Context, claims *claimRange) error {
 // showKeptEvents lists the events that keep their claims, and so won't run again.
 func (c *cli) showKeptEvents(ctx context.Context, claims *claimRange, kept int64) error {
 	fmt.Fprintf(c.out, "Caution: %s won't be processed again, "+
-		"because the messages that the handler returned haven't been published yet:\n",
+		"because a claim can't be deleted until the messages that the handler returned have been published:\n",
 		display.Plural(kept, "event"))
 
 	const anyAge = 0

@@ -53,7 +53,7 @@ const (
 const maxBookmarkLag = 32
 
 // errStaleBookmark makes a peek fall back on a transaction, since a peek can't move the bookmark.
-var errStaleBookmark = errors.New("the bookmark is out of date")
+var errStaleBookmark = errors.New("the outbox's saved polling position is out of date")
 
 // tableStart returns a bookmark that skips nothing. In its snapshot, all transactions are finished.
 func tableStart() bookmark {

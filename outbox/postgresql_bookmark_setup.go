@@ -8,7 +8,7 @@ import (
 )
 
 // errNoBookmarks means that a table doesn't meet the conditions of pgBookmarkSupportQuery.
-var errNoBookmarks = errors.New("the table doesn't support bookmarks")
+var errNoBookmarks = errors.New("the outbox can't save a polling position for this table")
 
 // pgBookmarkSupportQuery returns the names of the primary key and the sequence of table $1 as
 // string literals, and the server's major version.

@@ -224,10 +224,10 @@ func (p *Publisher) logRemaining(ctx context.Context, result drainResult) {
 	}
 
 	if result.status == drainSkipped && p.safety == unknownSafety {
-		const hint = "Shutdown didn't forward these messages, because it can't tell whether the broker's publisher " +
-			"would drop them once this process's handlers have stopped; " +
-			"if that publisher doesn't depend on the handlers, opt in with Start(context.Background(), nil) " +
-			"(see docs/reference/outbox.md#publishers-that-shutdown-forwards-to)"
+		const hint = "Shutdown didn't forward these messages, " +
+			"because some publishers (such as a wrapped GoChannel) drop messages once the router has stopped; " +
+			"if yours sends them to a real broker, use Start(context.Background(), " +
+			"nil) to let Shutdown forward them (see docs/reference/outbox.md#publishers-that-shutdown-forwards-to)"
 		logger = logger.With("hint", hint)
 	}
 	if result.remaining > 0 {

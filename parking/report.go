@@ -91,7 +91,8 @@ func (h *messageHooks) logCoarseOrderingKey() {
 		h.sub.log.throttledError(logs.RecordMistake(logs.CoarseOrderingKey, line), reason)
 
 	case isOrderedByPartition:
-		reason := errors.New("the Kafka records have no key, so all events without a key in " + key + " have to wait")
+		reason := errors.New("the Kafka records have no key, so a failed event blocks every other record without a " +
+			"key in " + key)
 		h.sub.log.throttledError(logs.RecordMistake(logs.CoarseOrderingKey, line), reason)
 
 	case h.keyStreak >= suspiciousKeyStreak:

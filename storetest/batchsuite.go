@@ -27,8 +27,8 @@ func withBatches(run func(t *testing.T, s batchSuite)) testFunc {
 	return func(t *testing.T, s *suite) {
 		batches, ok := batch.OwnInterface[idempotency.BatchStore](s.Store)
 		if !ok {
-			t.Skip("the store doesn't implement idempotency.BatchStore, or embeds a type that does; " +
-				"a wrapper must embed idempotency.Store and define its own ClaimBatch")
+			t.Skip("the store must implement idempotency.BatchStore itself rather than embed a BatchStore; " +
+				"if it's a wrapper, embed idempotency.Store and define your own ClaimBatch")
 		}
 
 		// Only ErrUnsupported matters here. Other errors are left to the test, which retries its

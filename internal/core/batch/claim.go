@@ -128,7 +128,8 @@ func (r *Runner) recordDuplicates(members []*Member, duplicates []*event.Record,
 	}
 
 	if !hasNewDuplicate {
-		return errors.New("the store's ClaimBatch method returned neither a transaction nor any new duplicates")
+		return errors.New("the store's ClaimBatch method must return either a transaction " +
+			"or the records of the batch's duplicates, but it returned neither")
 	}
 	return nil
 }

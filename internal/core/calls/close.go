@@ -33,7 +33,7 @@ func (c *Calls) Close(ctx context.Context) error {
 	for _, intent := range c.unmade {
 		if err := c.flushUnmade(ctx, intent); err != nil {
 			errs = append(errs, fault.WithCallID(intent.ID,
-				fmt.Errorf("this delivery didn't make the call, but couldn't delete the call's record: %w", err)))
+				fmt.Errorf("the call wasn't made, and its record couldn't be deleted: %w", err)))
 		}
 	}
 

@@ -24,7 +24,8 @@ var (
 		"follow the advice in the event's original error")
 
 	errHasCaller = errors.New("this handler was called by another handler, " +
-		"which would mistake the handled failure for a success; register the callback in the calling handler instead")
+		"which wouldn't see the failure if the OnFinalFailure callback ran here; " +
+		"register the callback in the calling handler instead")
 
 	errCallNotReached = errors.New("the event's previous retry failed on this call, " +
 		"and the current retry didn't get that far; " +

@@ -22,7 +22,7 @@ const (
 
 // ForgetFailure implements [idempotency.FailureLog].
 func (t *Table) ForgetFailure(ctx context.Context, key idempotency.Key) (existed bool, err error) {
-	const action = "clear the reason the event failed"
+	const action = "delete the event's saved error"
 
 	hasTable, err := t.Exists(ctx)
 	if err != nil {
