@@ -97,5 +97,5 @@ func TestDecoratorLogsOnlyRealFailures(t *testing.T) {
 	require.Empty(t, logged.String())
 
 	require.Error(t, deliver("2", ""))
-	require.Contains(t, logged.String(), "the operation key is invalid")
+	require.Contains(t, logged.String(), "invalid operation key")
 }

@@ -46,7 +46,7 @@ func TestOperate(t *testing.T) {
 	awaitText("/idempotency/", "payment.capture/O-48102")
 	awaitText("/idempotency/", "went quiet")
 	awaitText("/metrics", `idempotency_attempts_total{outcome="processed"`)
-	awaitText("/idempotency/", "2 more behind")
+	awaitText("/idempotency/", "2 waiting behind")
 
 	post := func(query string) {
 		response, err := http.PostForm("http://"+listener.Addr().String()+"/idempotency/"+query, nil)
@@ -68,7 +68,7 @@ func TestOperate(t *testing.T) {
 	}
 	awaitText("/idempotency/?event=order-placed/O-1", "do=forget&amp;of=shipping.create-label")
 	post("?do=pause&of=shipping.create-label")
-	awaitText("/idempotency/?changes=shipping.create-label", "Its events wait, including")
+	awaitText("/idempotency/?changes=shipping.create-label", "None of its events, including parked ones, will be processed")
 	var sold int
 	await.True(t, func() bool {
 		_, shipped, err := orders("shipping.create-label")

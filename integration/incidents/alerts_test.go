@@ -156,5 +156,5 @@ func (s *shop) requireCalm() {
 func (s *shop) requireNothingOpen() {
 	s.t.Helper()
 	require.Regexp(s.t, "^Nothing here needs you\n", s.run("status"))
-	require.Contains(s.t, s.get("/idempotency/"), "<h1>No event is parked or has failed</h1>")
+	require.Contains(s.t, s.get("/idempotency/"), "<h1>No failed or parked events</h1>")
 }

@@ -73,7 +73,7 @@ func brokerIsDown(s *shop) {
 	s.send(traffic("changed", 1000)...)
 
 	noticeOutbox(s, 1000)
-	s.requireStatus("needs you", "idempotency_outbox", "1,000")
+	s.requireStatus("needs you|problem needs attention", "idempotency_outbox", "1,000")
 
 	s.get("/broker/up")
 	s.requireEffects(nil, nil)
@@ -87,8 +87,8 @@ func messageIsTooLarge(s *shop) {
 	s.awaitRows("label", s.sent)
 	s.send(traffic("changed", 20)...)
 
-	advice := strings.Fields(find(s.t, `run: idempotency (discard-outbox \S+ \d+)`, noticeOutbox(s, 21)))
-	s.requireStatus("needs you", "number."+advice[2], "2.1 million bytes")
+	advice := strings.Fields(find(s.t, `discard it with: idempotency (discard-outbox \S+ \d+)`, noticeOutbox(s, 21)))
+	s.requireStatus("needs you|problem needs attention", "number."+advice[2], "2.1 million bytes")
 	require.Contains(s.t, s.run("outbox", "idempotency_outbox"), large.ID)
 
 	s.run(advice...)
@@ -168,7 +168,7 @@ func noticeMalformed(s *shop, orders int) (malformed []event, group string) {
 
 	s.pass(5, sums{`waits_for="person"`: float64(orders), `waits_for="key"`: float64(80 - orders)})
 	s.requireAlerts(1, "IdempotencyParkedStuck", "IdempotencyParkedMany")
-	return malformed, find(s.t, `\d events +\S+ +(\S+)`, s.requireStatus("need you", fmt.Sprint(orders, " events"), "cannot unmarshal number"))
+	return malformed, find(s.t, `\d events +\S+ +(\S+)`, s.requireStatus("need you|problems need attention", fmt.Sprint(orders, " events"), "cannot unmarshal number"))
 }
 
 // requireRepaired also sends the originals again, which must be duplicates.
@@ -227,7 +227,7 @@ func eventHangs(s *shop) {
 	await.True(s.t, func() bool { return strings.Contains(s.get("/metrics"), "oldest_waiting") })
 	s.pass(6, sums{"outbox_messages": 0})
 	s.requireAlerts(1, "IdempotencyWaiting")
-	s.requireEvent(culprit, "(?s)waiting or running there.*"+labels)
+	s.requireEvent(culprit, "(?s)may not have finished processing it.*"+labels)
 
 	skip := s.command.Process(s.t, "skip", "--yes", labels, culprit)
 	out, ended := s.follow(skip)

@@ -48,7 +48,7 @@ func (r *recovery) replay() {
 func (r *recovery) retryAll(step int) {
 	out, err := r.try(r.block(recoverStep(step), "retry-all"), "yes")
 	if err != nil {
-		require.Contains(r.t, out, "no retry is needed")
+		require.Contains(r.t, out, "there's nothing to retry")
 	}
 }
 
@@ -211,13 +211,13 @@ func (f *fleet) lackingRows() int {
 
 // obey does the first thing that the error of forget --since advises.
 func (r *recovery) obey(out string) {
-	advice := find(r.t, `nothing was changed[^;]*; (.*)`, out)
-	switch regexp.MustCompile(`--yes|discard|run pause|put them back|first undo`).FindString(advice) {
+	advice := find(r.t, `nothing was changed[^;.]*[;.] (.*)`, out)
+	switch regexp.MustCompile(`--yes|discard|run pause|restore them|first undo`).FindString(advice) {
 	case "--yes":
 		r.run("forget", labels, "--since", r.since, "--yes")
 	case "run pause":
 		r.run("pause", find(r.t, `run pause "(.*?)"`, advice))
-	case "put them back":
+	case "restore them":
 		if r.undone != "" {
 			r.putBack()
 		}

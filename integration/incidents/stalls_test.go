@@ -64,7 +64,7 @@ func noticeStall(s *shop, begin, end func()) {
 	s.pass(3*60, sums{})
 
 	s.requireQuiet(3*60-14, labels, history)
-	s.requireShown("", []string{"status"}, []string{s.name, "The last event was processed 3 hours ago", "busy and went quiet"})
+	s.requireShown("", []string{"status"}, []string{s.name, "The last event was processed 3 hours ago", "busy and went quiet|Busy handlers that went quiet"})
 	require.NotContains(s.t, s.get("/idempotency/"), "Nothing here needs you")
 	end()
 	requireFlow(s)
@@ -123,8 +123,8 @@ func tablesAreDropped(s *shop) {
 
 	s.start(good)
 
-	s.requireStatus("No processed event is on record")
-	require.Len(s.t, s.log.WithoutClaims().With("created an empty table of claims", "old events count as new"), 1)
+	s.requireStatus("No processed events were found")
+	require.Len(s.t, s.log.WithoutClaims().With("created an empty table of claims", "redelivered events will be processed again"), 1)
 	s.stop(syscall.SIGTERM)
 	s.runBlock("restore.md", "pg_restore")
 	goBack(s)

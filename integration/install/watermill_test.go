@@ -33,7 +33,7 @@ func TestRefactoredWatermill(t *testing.T) {
 		const publisher, subscriber = "r.decorateHandlerPublisher(", "r.decorateHandlerSubscriber("
 		dir := copyWatermill(t, publisher, subscriber, subscriber, publisher)
 
-		require.Contains(t, testWith(t, dir, "TestReturnedMessages"), "this Watermill starts handlers in an unknown way")
+		require.Contains(t, testWith(t, dir, "TestReturnedMessages"), "this version of Watermill starts handlers in an unexpected way")
 	})
 }
 

@@ -55,11 +55,11 @@ var subscribers = map[string]connect{
 
 func TestHealthyServiceLogsOneLineForEachHandler(t *testing.T) {
 	for name, connect := range subscribers {
-		want := map[string]int{"INFO idempotency: handler starts its first event": 2}
+		want := map[string]int{"INFO idempotency: handler starts processing its first event": 2}
 		if name == "KafkaParallel" {
-			want["INFO kafkamessage: some settings of Sarama differ from those that kafka.NewSubscriber would use"] = 1
+			want["INFO kafkamessage: overriding some Sarama settings, so they differ from what kafka.NewSubscriber would use"] = 1
 			// Only the first start of a new group has these lines.
-			want["INFO kafkamessage: the group has no valid offset; beginning with the oldest event"] = brokers.AtOnce
+			want["INFO kafkamessage: the consumer group has no valid committed offset; starting from the oldest event"] = brokers.AtOnce
 			// Watermill logs this line when the test creates the topic.
 			want["INFO Created Kafka topic"] = 1
 		}

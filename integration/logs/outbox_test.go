@@ -64,7 +64,7 @@ func TestShutdownForwardsNothingThroughAllowUnrouted(t *testing.T) {
 
 	endWithAMessage(t, s, db, amqpmessage.AllowUnrouted(newPublisher(t, "rabbitmq")))
 
-	require.Len(t, s.log.With("messages stay", "messages=1"), 1)
+	require.Len(t, s.log.With("shutting down with unsent messages", "messages=1"), 1)
 }
 
 // endWithAMessage stores a message after the context of Start has ended, and calls Shutdown.

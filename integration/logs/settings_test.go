@@ -231,8 +231,8 @@ func TestUncertainCallSaysWhetherEventsWait(t *testing.T) {
 		hasPoisonQueue bool
 		hint           string
 	}{
-		"Plain":        {hint: "add parking.Wrap"},
-		"SameKey":      {parking: parking.WithKey(func(*message.Message) string { return "O-104" }), hint: "with its ordering key"},
+		"Plain":        {hint: "block later events in its queue or partition until you settle the uncertain call; add parking.Wrap"},
+		"SameKey":      {parking: parking.WithKey(func(*message.Message) string { return "O-104" }), hint: "with the same ordering key will wait behind this event until you settle the call"},
 		"WithoutOrder": {parking: parking.WithoutOrder()},
 		"PoisonQueue":  {hasPoisonQueue: true},
 	} {
@@ -260,12 +260,12 @@ func TestUncertainCallSaysWhetherEventsWait(t *testing.T) {
 			require.NoError(t, publisher.Publish(s.topic, message.NewMessage("uncertain", nil), message.NewMessage("later", nil)))
 
 			if c.hint != "" {
-				s.log.Await(t, "level=ERROR", "may have been executed", "wait behind it until you settle the call", c.hint)
+				s.log.Await(t, "level=ERROR", "may have been executed", c.hint)
 				require.Zero(t, s.effects(t))
 				killtest.Must(s.store.AnswerCall(t.Context(), idempotency.CallID{Name: "upload", Key: "uncertain"}, []byte("true")))
 			}
 			await.Value(t, 1, func() int { return s.effects(t) })
-			require.Equal(t, c.hint == "", len(s.log.With("wait behind")) == 0)
+			require.Equal(t, c.hint == "", len(s.log.With("wait behind"))+len(s.log.With("block later events")) == 0)
 		})
 	}
 }

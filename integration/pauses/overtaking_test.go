@@ -97,7 +97,7 @@ func (s *shop) placeAndCancel() {
 // run waits for the service's log, because a busy machine may notice a pause after the command has ended.
 func (s *shop) run(command string) {
 	verb, handler, _ := strings.Cut(command, " ")
-	notices := func() int { return len(s.log.With("the handler is " + verb + "d")) }
+	notices := func() int { return len(s.log.With(stateLines[verb+"d"])) }
 	before := notices()
 	require.NoError(s.t, operator.Run(s.t.Context(), s.store, []string{verb, handler, "--yes"}, strings.NewReader(""), io.Discard))
 	await.Value(s.t, before+1, notices)

@@ -95,7 +95,7 @@ func TestPausesUnderTraffic(t *testing.T) {
 			r.judge(!test.isUnordered)
 			for _, line := range r.errors("library") {
 				// An instance gets the event of a running call if the caller was killed, or has noticed the pause earlier.
-				require.Regexp(t, "another delivery|an earlier attempt has no answer", line)
+				require.Regexp(t, "another delivery|an earlier attempt at this call may still be running", line)
 			}
 			require.Empty(t, r.errors("router"))
 			if test.HasParking {

@@ -196,6 +196,9 @@ func reportDeliveries(next message.HandlerFunc) message.HandlerFunc {
 	}
 }
 
+// stateLines holds the words that a handler logs when it enters each state.
+var stateLines = map[string]string{"paused": "the handler is paused", "resumed": "the handler has resumed"}
+
 // A reporter passes log lines or dead letters to the test.
 type reporter string
 
@@ -206,8 +209,8 @@ func (r reporter) logger() watermill.LoggerAdapter {
 func (r reporter) Write(line []byte) (int, error) {
 	text := strings.TrimSpace(string(line))
 	killtest.Report(string(r), text)
-	for _, state := range []string{"paused", "resumed"} {
-		if strings.Contains(text, "the handler is "+state) {
+	for state, words := range stateLines {
+		if strings.Contains(text, words) {
 			killtest.Report(state, "")
 		}
 	}

@@ -60,7 +60,7 @@ func (c *course) mayHaveLostItsAnswer() bool {
 func (c *course) wasLockedOut() bool {
 	return c.setup[store] == "sqlite" && slices.ContainsFunc(c.all(logged), func(line entry) bool {
 		line.from -= limits.LedgerGrace
-		return strings.Contains(line.detail, "cannot save the result of a call") && line.blames(context.DeadlineExceeded) &&
+		return strings.Contains(line.detail, "can't save the outcome of an external call") && line.blames(context.DeadlineExceeded) &&
 			fault.ParseCallID(line.err.Error()) == "pay/"+c.payment && slices.ContainsFunc(c.all(started), line.overlaps)
 	})
 }
@@ -109,7 +109,7 @@ func (c *course) mayBeAbandoned() bool {
 			}
 		}
 		faults := slices.DeleteFunc(slices.Concat(c.faultsOnRetries(), c.find(cut, anyLease)), func(f entry) bool { return !f.overlaps(wait) })
-		return strings.Contains(wait.detail, "never ended") && len(faults) >= maxAbandoned
+		return strings.Contains(wait.detail, "never finished") && len(faults) >= maxAbandoned
 	})
 }
 
@@ -175,7 +175,7 @@ func (c *course) lostAttempts() (lost int) {
 func (c *course) hasFailedDuringCut() bool {
 	struck := c.deliveriesDuring(c.subject, c.find(cut, c.subject)...)
 	return slices.ContainsFunc(c.find(logged, c.subject), func(line entry) bool {
-		blamesOutage := line.err != nil && strings.Contains(line.err.Error(), "an outage may have caused the failure")
+		blamesOutage := line.err != nil && strings.Contains(line.err.Error(), "the failure may have been caused by an outage")
 		return blamesOutage && slices.ContainsFunc(struck, line.overlaps)
 	})
 }
