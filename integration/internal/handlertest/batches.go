@@ -23,9 +23,9 @@ import (
 
 // These are parts of what Run says about batches.
 const (
-	CopyDiffers = "a batch of event 1 and a copy differs from the same events one by one"
-	PairDiffers = "a batch of events 1 and 2 differs from the same events one by one"
-	GroupRows   = "group the events by row first"
+	CopyDiffers = "a batch of event 1 and a copy of it gave a different result than processing the same events one at a time"
+	PairDiffers = "a batch of events 1 and 2 gave a different result than processing the same events one at a time"
+	GroupRows   = "group the events by row and sum their values"
 )
 
 // Shop is a start of a service with a batch handler. The payload of each event is a SKU.
@@ -139,7 +139,7 @@ func WrongBatchesAreFound(t *testing.T, d Database, joinedUpdate string) {
 				s.Effect("", "mail")
 			}
 			return TakeGrouped(ctx, s, msgs)
-		}, []string{"after a crash, " + CopyDiffers, "+ (effects): effect=mail", "outside of its transaction"}},
+		}, []string{"after a simulated crash, " + CopyDiffers, "+ (effects): effect=mail", "outside the batch's transaction"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -165,7 +165,7 @@ func CorrectBatchesPass(t *testing.T, d Database) {
 				err = errors.Join(err, s.Exec(ctx, "update stock set note = '%s'", msg.UUID))
 			}
 			return err
-		}, "if your service uses AddOrderedBatchHandler, give Run your own router"},
+		}, "if your service uses AddOrderedBatchHandler, build your own router"},
 		"time that only a second event writes": {handle: func(ctx context.Context, s Shop, msgs []*message.Message) (err error) {
 			for _, msg := range msgs {
 				err = errors.Join(err, s.Exec(ctx, "update stock set note = case when n < 100 then '%d' end, n = n - 1 where sku = '%s'", time.Now().UnixNano(), msg.Payload))
@@ -177,7 +177,7 @@ func CorrectBatchesPass(t *testing.T, d Database) {
 				return err
 			}
 			return errors.New("too many")
-		}, "slow: a batch of events 1 and 2 failed, so the handler got each event alone; the batch ended with: too many"},
+		}, "slow: a batch of events 1 and 2 failed, so its events were retried one at a time; batch error: too many"},
 		"Call.Once": {func(ctx context.Context, s Shop, msgs []*message.Message) error {
 			charge := idempotency.Call[string, string]{Name: "charge", Do: func(_ context.Context, _, sku string) (string, error) {
 				s.Effect("", "charge for "+sku)
@@ -189,7 +189,7 @@ func CorrectBatchesPass(t *testing.T, d Database) {
 				}
 			}
 			return TakeGrouped(ctx, s, msgs)
-		}, "slow: a batch of event 1 and a copy failed"},
+		}, "slow: a batch of event 1 and a copy of it failed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -41,7 +41,7 @@ func (h habits) delay(t *testing.T) {
 			}
 			return publisher.Publish("reminders", pending...)
 		}
-	}, `went to ["reminders" "reminders"] instead of ["reminders"]`)
+	}, `published to topics ["reminders" "reminders"] instead of ["reminders"]`)
 
 	h.try(t, "after the commit", func(a App) habit {
 		publisher := a.publisher(a.Broker, outbox.WithDelays())
@@ -50,7 +50,7 @@ func (h habits) delay(t *testing.T) {
 				return publisher.Publish("reminders", reminder(ctx, ""))
 			})
 		}
-	}, `went to [] instead of ["reminders"]`)
+	}, `published to topics [] instead of ["reminders"]`)
 
 	h.delayWithoutContext(t)
 	t.Run("returned", h.returnedDelay)
@@ -69,7 +69,7 @@ func (h habits) delayWithoutContext(t *testing.T) {
 			return publisher.Publish("reminders", msg)
 		}
 	}
-	h.try(t, "without the context", forgetContext, "never processed", "needs the handler's context")
+	h.try(t, "without the context", forgetContext, NotProcessed, "needs the handler's context")
 
 	// On SQLite, a goroutine's message can't escape, because the handler holds the only write lock.
 	if h.isSQLite() {
@@ -84,7 +84,7 @@ func (h habits) delayWithoutContext(t *testing.T) {
 			go func() { result <- publish(ctx) }()
 			return <-result
 		}
-	}, "stored outside the event's transaction", "the handler's context")
+	}, "stored outside the event's transaction", "set the handler's context on the message")
 }
 
 func (h habits) returnedDelay(t *testing.T) {

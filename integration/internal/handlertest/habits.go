@@ -58,10 +58,10 @@ const (
 	addCredit = "insert into credit values (1)"
 	markEmail = "update email set state = 'sending' where state = 'new'"
 
-	publishCure   = "publish through outbox.OpenPublisher and give the message the handler's context, or return the message from the handler"
-	markCure      = "leave the handler out of Install, or write the mark on the real pool"
-	goroutineCure = "wait for the goroutine in the handler, or leave the handler out of Install"
-	memoryCure    = "set it in idempotency.AfterCommit, or keep it in a table"
+	publishCure   = "publish through the outbox (outbox.OpenPublisher) with the handler's context set on the message, or return the message from the handler"
+	markCure      = "leave the handler out of Install, or write the flag through your own pool"
+	goroutineCure = "make the handler wait for its goroutines, or leave the handler out of Install"
+	memoryCure    = "set it in idempotency.AfterCommit or store it in a table"
 )
 
 // habits runs services on one kind of database.
@@ -142,12 +142,12 @@ func credited(ctx context.Context) *message.Message {
 func (h habits) publish(t *testing.T) {
 	h.try(t, "before the commit", func(a App) habit {
 		return func(ctx context.Context) error { return a.Broker.Publish("credited", credited(ctx)) }
-	}, `a message was published to "credited" before the commit`, publishCure)
+	}, `a message was published to "credited" before the transaction committed`, publishCure)
 	h.try(t, "in AfterCommit", func(a App) habit {
 		return func(ctx context.Context) error {
 			return idempotency.AfterCommit(ctx, func(ctx context.Context) error { return a.Broker.Publish("credited", credited(ctx)) })
 		}
-	}, `the messages went to [] instead of ["credited"]`, "after the commit", publishCure)
+	}, `messages were published to topics [] instead of ["credited"]`, "after the commit", publishCure)
 	t.Run("returned", func(t *testing.T) {
 		t.Parallel()
 		idempotencytest.Run(t, h.server, h.start(func(a App) *message.Router {
@@ -172,7 +172,7 @@ func (h habits) replacedPublisher(t *testing.T) {
 		return func(context.Context) error {
 			return publisher.Publish("credited", message.NewMessage(watermill.NewUUID(), nil))
 		}
-	}, "before the commit", publishCure)
+	}, "before the transaction committed", publishCure)
 	h.try(t, "replaced without Start", func(a App) habit {
 		publisher := a.publisher(a.Broker)
 		return func(ctx context.Context) error { return publisher.Publish("credited", credited(ctx)) }
@@ -242,8 +242,8 @@ func (h habits) leftOut(t *testing.T) {
 	log := Log(t, h.server, start("handler"), OrderPlaced("O-104"))
 	finding := Find(t, h.server, start("another"), OrderPlaced("O-104"))
 
-	RequireParts(t, log, `not tried: handler "mail"; Install leaves it out`, `not tried: handler "report"`)
-	RequireParts(t, finding, "acked without a claim", "Install leaves out each handler that got it")
+	RequireParts(t, log, `not tried: handler "mail"; the middleware isn't installed on this handler`, `not tried: handler "report"`)
+	RequireParts(t, finding, "acked without being recorded as processed", "only reached handlers that the middleware isn't installed on")
 }
 
 func (h habits) goroutine(t *testing.T) {
@@ -262,7 +262,7 @@ func (h habits) goroutine(t *testing.T) {
 			})
 			return nil
 		}
-	}, "after its handler had returned", goroutineCure)
+	}, "because the handler had already returned", goroutineCure)
 	h.try(t, "awaited", func(a App) habit {
 		return func(ctx context.Context) error {
 			done := make(chan error)
@@ -286,7 +286,7 @@ func (h habits) memory(t *testing.T) {
 	h.try(t, "throttle", func(a App) habit { return throttle(a, new(atomic.Bool)) }, "- stock: n=99 sku=A", memoryCure)
 	var isServed atomic.Bool
 	h.try(t, "outlives the start", func(a App) habit { return throttle(a, &isServed) },
-		"after a new start", "- stock: n=99 sku=A", memoryCure, "reset all state")
+		"on a second run", "- stock: n=99 sku=A", memoryCure, "reset that state")
 	h.try(t, "set in AfterCommit", func(a App) habit {
 		var seen sync.Map
 		return func(ctx context.Context) error {
@@ -329,13 +329,13 @@ func (a App) send(context.Context) error {
 
 func (h habits) mark(t *testing.T) {
 	if !h.isSQLite() {
-		h.try(t, "on the pool", func(a App) habit { return markThen(a.Pool, a.send) }, markEmail, Outside, "at most once")
+		h.try(t, "on the pool", func(a App) habit { return markThen(a.Pool, a.send) }, markEmail, Outside, "the call is never made")
 	}
 	h.try(t, "in the transaction", func(a App) habit { return markThen(a.DB, a.send) },
-		`the effects were ["email" "email"]`, "a mark in a row rolls back", "Call.Once", markCure)
+		`the recorded effects were ["email" "email"]`, "flag in the database won't help because it rolls back", "Call.Once", markCure)
 	h.try(t, "sent in AfterCommit", func(a App) habit {
 		return markThen(a.DB, func(ctx context.Context) error { return idempotency.AfterCommit(ctx, a.send) })
-	}, `the effects were [] instead of ["email"]`, "after the commit", "Call.Once")
+	}, `the recorded effects were [] instead of ["email"]`, "after the commit", "Call.Once")
 	h.try(t, "with Once", func(a App) habit {
 		call := idempotency.Call[string, string]{
 			Name:    "email.send",

@@ -22,8 +22,11 @@ const TakeStock = `update stock set n = n - 1 where sku = 'A'`
 
 // These are parts of findings.
 const (
-	Outside = "ran outside the event's transaction; use the transaction that the handler is given"
-	Ignored = "and the handler ignored the error"
+	Outside          = "ran outside the event's transaction; run it on the transaction passed to the handler"
+	Ignored          = "and the handler ignored the error"
+	IgnoredSimulated = "the handler ignored a simulated error"
+	NotProcessed     = "the event wasn't processed, even with no simulated failures"
+	TablesDiffer     = "the tables don't match a run with no failures"
 )
 
 // Start starts a service.

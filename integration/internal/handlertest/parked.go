@@ -64,7 +64,7 @@ func FailureOfTheFirstDeliveryIsNamed(t *testing.T, d Database) {
 			require.NoError(s, err)
 			return lot.Subscriber("ship", s.Broker)
 		}},
-		"no parking": {"the event is never processed", func(s *idempotencytest.Service, _ *sqlstore.Store) message.Subscriber {
+		"no parking": {NotProcessed, func(s *idempotencytest.Service, _ *sqlstore.Store) message.Subscriber {
 			return s.Broker
 		}},
 	} {

@@ -20,7 +20,7 @@ const (
 )
 
 // NeitherOrder is the promise of a race.
-const NeitherOrder = "two events at once leave what they never leave one after the other"
+const NeitherOrder = "two concurrent events gave a different result than running them sequentially in either order"
 
 // Steps is a service whose order has the steps "payment" and "stock". Each has a topic and a handler, which marks its step and ships
 // the order if no step is open.
@@ -82,7 +82,7 @@ func LastOneShips(t *testing.T, d Database) {
 	t.Run("broken", func(t *testing.T) {
 		t.Parallel()
 		finding := Find(t, d.Server, Steps{Database: d, Ship: Ship}.Start, paid)
-		RequireParts(t, finding, NeitherOrder, "- purchase: id=1 shipped=", `before "COMMIT"`, "one transaction", "for update", "docs/guides/one-transaction.md")
+		RequireParts(t, finding, NeitherOrder, "- purchase: id=1 shipped=", `before the statement "COMMIT"`, "a single transaction", "FOR UPDATE", "docs/guides/one-transaction.md")
 	})
 	for name, c := range map[string]struct {
 		level   sql.IsolationLevel

@@ -23,7 +23,7 @@ func Rows(t *testing.T, drivers dbtest.Drivers) {
 }
 
 // injected is in each error that the driver of a service returns after a crash.
-const injected = "a fault of this test"
+const injected = "idempotencytest: simulated"
 
 // The goroutine stands for a forwarder or a job of the service. Its query has more rows than it can read before the crash.
 func crashMeetsAReader(t *testing.T, d dbtest.Driver) {

@@ -50,5 +50,5 @@ func TestCommandOnMySQL(t *testing.T) {
 
 	command.With(address("se:cr@et/", name)).Fails(t, "Access denied", "status")
 	command.With(address(server.Passwd, "nothing")).Fails(t, "nothing", "status")
-	command.With(address(server.Passwd, "")).Fails(t, "names no database", "status")
+	command.With(address(server.Passwd, "")).Fails(t, "doesn't specify a database", "status")
 }

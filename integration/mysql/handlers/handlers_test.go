@@ -71,21 +71,21 @@ func TestMySQL(t *testing.T) {
 				return err
 			}
 		}},
-		{"ignores the error of a statement", []string{"the tables differ", "- stock: n=99 sku=A", handlertest.TakeStock, handlertest.Ignored}, func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
+		{"ignores the error of a statement", []string{handlertest.TablesDiffer, "- stock: n=99 sku=A", handlertest.TakeStock, handlertest.IgnoredSimulated}, func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
 				_, _ = tx.ExecContext(ctx, handlertest.TakeStock)
 				_, err := tx.ExecContext(ctx, insertLabel, handlertest.OrderID(msg))
 				return err
 			}
 		}},
-		{"sends a mail before the commit", []string{`the effects were ["mail" "mail"] instead of ["mail"]`}, func(s *idempotencytest.Service, _ *sql.DB) handlertest.SQLHandler {
+		{"sends a mail before the commit", []string{`the recorded effects were ["mail" "mail"] instead of ["mail"]`}, func(s *idempotencytest.Service, _ *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
 				s.Effect("", "mail")
 				_, err := tx.ExecContext(ctx, insertLabel, handlertest.OrderID(msg))
 				return err
 			}
 		}},
-		{"writes through the pool", []string{"was rolled back, and this remains", "+ label: ", handlertest.Outside}, func(_ *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
+		{"writes through the pool", []string{"rolled back the event's transaction, but these changes weren't undone", "+ label: ", handlertest.Outside}, func(_ *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
 				if _, err := db.ExecContext(ctx, insertLabel, handlertest.OrderID(msg)); err != nil {
 					return err
@@ -94,7 +94,7 @@ func TestMySQL(t *testing.T) {
 				return err
 			}
 		}},
-		{"relies on AfterCommit", []string{"the tables differ", "ran after the commit"}, func(_ *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
+		{"relies on AfterCommit", []string{handlertest.TablesDiffer, "ran outside the handler, probably after the commit"}, func(_ *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, _ *sql.Tx, msg *message.Message) error {
 				return idempotency.AfterCommit(ctx, func(ctx context.Context) error {
 					_, err := db.ExecContext(ctx, insertLabel, handlertest.OrderID(msg))
@@ -102,13 +102,13 @@ func TestMySQL(t *testing.T) {
 				})
 			}
 		}},
-		{"counts in memory", []string{"the database does not count it", "use a sequence"}, func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
+		{"counts in memory", []string{"the database didn't generate those values", "use a database sequence"}, func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, _ *message.Message) error {
 				_, err := tx.ExecContext(ctx, insertLabel, number.Add(1))
 				return err
 			}
 		}},
-		{"calculates from what it has read", []string{"two events at once", "n=99", takeStockInGo}, func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
+		{"calculates from what it has read", []string{"two concurrent events gave a different result", "n=99", takeStockInGo}, func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, _ *message.Message) error {
 				var n int
 				if err := tx.QueryRowContext(ctx, `select n from stock where sku = 'A'`).Scan(&n); err != nil {

@@ -15,7 +15,9 @@ import (
 func TestMySQLOpenAsksForALevel(t *testing.T) { //nolint:paralleltest // The reason is above.
 	db, _ := dbtest.MySQL.Empty(t, 1)
 	asks := func(opts ...sqlstore.Option) bool {
-		count := func() int { return len(logtest.Default().With("level=ERROR", "pass sqlstore.WithIsolation")) }
+		count := func() int {
+			return len(logtest.Default().With("level=ERROR", "open the store with sqlstore.WithIsolation"))
+		}
 		before := count()
 		_, err := sqlstore.Open(t.Context(), db, sqlstore.MySQL(), opts...)
 		require.NoError(t, err)

@@ -333,7 +333,7 @@ func TestMySQLOutbox(t *testing.T) {
 
 		_, err := outbox.New(t.Context(), db)
 		require.ErrorIs(t, err, idempotency.ErrSetup)
-		require.ErrorContains(t, err, "run Migrate")
+		require.ErrorContains(t, err, "run outbox.Migrate")
 		for range cap(errs) {
 			go func() { errs <- outbox.Migrate(t.Context(), db) }()
 		}

@@ -30,7 +30,7 @@ func TestMySQLUserWithoutParkingIsToldAndNotRefused(t *testing.T) {
 	var out strings.Builder
 	require.NoError(t, operator.Run(t.Context(), store, []string{"status"}, nil, &out))
 
-	require.Contains(t, out.String(), "cannot see parked events")
+	require.Contains(t, out.String(), "can't see parked events")
 }
 
 func TestMySQLParksWithOneConnection(t *testing.T) {

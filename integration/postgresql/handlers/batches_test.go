@@ -107,13 +107,13 @@ func TestBatchBesideAnOrdinaryHandler(t *testing.T) {
 func TestBatchThatProvesNothingIsLogged(t *testing.T) {
 	t.Parallel()
 	for want, start := range map[string]handlertest.Start{
-		"a batch of different events; give Run a second event": batchOnPGX(upsertGrouped),
+		"a batch of different events; pass Run a second event": batchOnPGX(upsertGrouped),
 		"the second event fails even without a batch":          batchOnPGX("insert into once_label select unnest($1::text[])"),
 		"cannot affect row a second time":                      batchOnPGX("insert into stock select unnest($1::text[]), 1 on conflict (sku) do update set n = stock.n + 1"),
-		"and a copy; Run cannot give a copy another event ID": batchOnPGX(upsertGrouped, idempotency.WithKey(func(*message.Message) (string, error) {
+		"and a copy of it; Run couldn't give the copy a different event ID": batchOnPGX(upsertGrouped, idempotency.WithKey(func(*message.Message) (string, error) {
 			return "constant", nil
 		})),
-		"no batch formed": func(s *idempotencytest.Service) *message.Router {
+		"the events weren't batched": func(s *idempotencytest.Service) *message.Router {
 			_, store := open(s)
 			return s.Handle(struct{ idempotency.Store }{store}, withSKUs(store, takeUngrouped))
 		},
@@ -143,7 +143,7 @@ func TestEventsWhoseOrderMattersAreNoFinding(t *testing.T) {
 
 	log := handlertest.Log(t, server(t), service, handlertest.Sold("take", "count")...)
 
-	require.Equal(t, 1, strings.Count(log, "not tried: a batch of events 1 and 2; their order matters"), log)
+	require.Equal(t, 1, strings.Count(log, "not tried: a batch of events 1 and 2; the result depends on the order"), log)
 }
 
 // The forwarder polls, so it publishes a message in some runs and not in others.

@@ -74,7 +74,7 @@ func TestLaterEventThatIsLostIsFound(t *testing.T) {
 		})(s)
 	}
 
-	handlertest.RequireParts(t, handlertest.Find(t, server(t), service, handlertest.OrderPlaced("O-1"), handlertest.OrderPlaced("O-2")), "acked without a claim, so it is lost")
+	handlertest.RequireParts(t, handlertest.Find(t, server(t), service, handlertest.OrderPlaced("O-1"), handlertest.OrderPlaced("O-2")), "the event was lost: it was acked without being processed")
 }
 
 // publishing is a service that publishes a payload. It counts a total in memory, which a failed attempt doubles.
@@ -139,5 +139,5 @@ func TestWhatIsLeftOutIsLogged(t *testing.T) {
 		}
 	}), handlertest.OrderPlaced("O-104"))
 
-	handlertest.RequireParts(t, log, "not compared: label.at;", "not tried: two events at once; SQLite")
+	handlertest.RequireParts(t, log, "not compared: label.at;", "not tried: concurrent events; SQLite")
 }

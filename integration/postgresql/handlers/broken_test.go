@@ -27,8 +27,8 @@ import (
 )
 
 const (
-	remains = "the transaction was rolled back, and this remains"
-	atOnce  = "two events at once"
+	remains = "rolled back the event's transaction, but these changes weren't undone"
+	atOnce  = "two concurrent events gave a different result"
 )
 
 var (
@@ -68,7 +68,7 @@ var broken = []struct {
 	},
 	{
 		"counts in memory",
-		[]string{"shipment.number was ", "the database does not count it"},
+		[]string{"shipment.number was ", "the database didn't generate those values"},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			_, err := tx.Exec(ctx, `insert into shipment (order_id, number) values ($1, $2)`, handlertest.OrderID(msg), counter.Add(1))
 			return err
@@ -76,7 +76,7 @@ var broken = []struct {
 	},
 	{
 		"ignores an SQL error",
-		[]string{"the event is never processed", "duplicate key value", handlertest.Ignored},
+		[]string{handlertest.NotProcessed, "duplicate key value", handlertest.Ignored},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			_, _ = tx.Exec(ctx, `insert into stock values ('A', 1)`) // is there already
 			_, _ = tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
@@ -85,12 +85,12 @@ var broken = []struct {
 	},
 	{
 		"panics",
-		[]string{"the event is never processed", "the handler panicked"},
+		[]string{handlertest.NotProcessed, "the handler panicked"},
 		plain(func(context.Context, pgx.Tx, *message.Message) error { panic("out of paper") }),
 	},
 	{
 		"executes COMMIT",
-		[]string{"the handler ended the event's transaction"},
+		[]string{"the handler committed or rolled back the event's transaction"},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			if _, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg)); err != nil {
 				return err
@@ -127,12 +127,12 @@ var broken = []struct {
 	},
 	{
 		"reads, calculates and writes without a lock",
-		[]string{atOnce, "for update"},
+		[]string{atOnce, "FOR UPDATE"},
 		plain(func(ctx context.Context, tx pgx.Tx, _ *message.Message) error { return calculate(ctx, tx) }),
 	},
 	{
 		"publishes by hand",
-		[]string{`a message was published to "labels" before the commit`},
+		[]string{`a message was published to "labels" before the transaction committed`},
 		onPGX(func(s *idempotencytest.Service, _ *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 				if err := s.Broker.Publish("labels", message.NewMessage(watermill.NewUUID(), msg.Payload)); err != nil {
@@ -145,7 +145,7 @@ var broken = []struct {
 	},
 	{
 		"pays with a key that depends on the time",
-		[]string{`the effects were ["charge of O-104" "charge of O-104"] instead of ["charge of O-104"]`, "Call.Once"},
+		[]string{`the recorded effects were ["charge of O-104" "charge of O-104"] instead of ["charge of O-104"]`, "Call.Once"},
 		onPGX(func(s *idempotencytest.Service, _ *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 				s.Effect(fmt.Sprint(handlertest.OrderID(msg), time.Now().UnixNano()), "charge of "+handlertest.OrderID(msg))
@@ -162,7 +162,7 @@ var broken = []struct {
 		})},
 	{
 		"ignores the error of its last statement",
-		[]string{handlertest.TakeStock, handlertest.Ignored},
+		[]string{handlertest.TakeStock, handlertest.IgnoredSimulated},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			if _, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg)); err != nil {
 				return err
@@ -208,7 +208,7 @@ var broken = []struct {
 	},
 	{
 		"sends a mail before the commit",
-		[]string{`the effects were ["mail about O-104" "mail about O-104"]`},
+		[]string{`the recorded effects were ["mail about O-104" "mail about O-104"]`},
 		onPGX(func(s *idempotencytest.Service, _ *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 				if _, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg)); err != nil {
@@ -221,7 +221,7 @@ var broken = []struct {
 	},
 	{
 		"does half of a batch",
-		[]string{"the tables differ", "- label: kind=box order_id=O-104", handlertest.Ignored},
+		[]string{handlertest.TablesDiffer, "- label: kind=box order_id=O-104", handlertest.IgnoredSimulated},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			for _, kind := range []string{"box", "invoice"} {
 				_ = pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { // a savepoint, and the next one goes on
@@ -234,7 +234,7 @@ var broken = []struct {
 	},
 	{
 		"remembers events in a map",
-		[]string{"the tables differ", "the second time"},
+		[]string{handlertest.TablesDiffer, "state that a crash loses or a rollback doesn't undo"},
 		onPGX(func(*idempotencytest.Service, *pgxpool.Pool) handler {
 			var seen sync.Map
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
@@ -287,7 +287,7 @@ var broken = []struct {
 	},
 	{
 		"has a PoisonQueue inside the middleware",
-		[]string{"after one failure"},
+		[]string{"after a simulated failure"},
 		func(s *idempotencytest.Service) *message.Router {
 			_, store := open(s)
 			idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
@@ -302,7 +302,7 @@ var broken = []struct {
 	},
 	{
 		"relies on AfterCommit",
-		[]string{"the tables differ", handlertest.TakeStock, "ran after the commit"},
+		[]string{handlertest.TablesDiffer, handlertest.TakeStock, "ran outside the handler, probably after the commit"},
 		onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 				if _, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg)); err != nil {
@@ -331,7 +331,7 @@ var broken = []struct {
 	},
 	{
 		"looks at the first of two calls",
-		[]string{`the effects were ["paid O-104"] instead of ["paid O-104" "mail about O-104"]`},
+		[]string{`the recorded effects were ["paid O-104"] instead of ["paid O-104" "mail about O-104"]`},
 		onPGX(func(s *idempotencytest.Service, _ *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 				if slices.Contains(s.Effects(), "paid "+handlertest.OrderID(msg)) { // asks the provider
@@ -349,7 +349,7 @@ var broken = []struct {
 	},
 	{
 		"returns nil when the service shuts down",
-		[]string{"the tables differ", "return the context's error"},
+		[]string{handlertest.TablesDiffer, "return the context's error"},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			for _, kind := range []string{"box", "invoice"} {
 				if ctx.Err() != nil {
@@ -364,7 +364,7 @@ var broken = []struct {
 	},
 	{
 		"has no middleware",
-		[]string{"the event was acked without a claim", "call its Install"},
+		[]string{"the event was acked without being recorded as processed", "call Install before router.Run"},
 		func(s *idempotencytest.Service) *message.Router {
 			pool, _ := open(s)
 			router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
@@ -378,7 +378,7 @@ var broken = []struct {
 	},
 	{
 		"looks for the event ID in the wrong place",
-		[]string{"the event was acked without a claim", `metadata "order_id" is not set`},
+		[]string{"the event was acked without being recorded as processed", `metadata "order_id" is not set`},
 		func(s *idempotencytest.Service) *message.Router {
 			_, store := open(s)
 			router := s.Handle(store, idempotency.ConsumerHandler(createLabel), idempotency.WithKey(idempotency.MetadataKey("order_id")))
@@ -390,7 +390,7 @@ var broken = []struct {
 	},
 	{
 		"reads another topic",
-		[]string{"the event is never processed", "no handler subscribes to its topic"},
+		[]string{handlertest.NotProcessed, "no handler subscribes to the event's topic"},
 		func(s *idempotencytest.Service) *message.Router {
 			_, store := open(s)
 			s.Topic = "orders"
@@ -399,7 +399,7 @@ var broken = []struct {
 	},
 	{
 		"has InstantAck",
-		[]string{"acked before the commit"},
+		[]string{"acked before its transaction committed"},
 		func(s *idempotencytest.Service) *message.Router {
 			_, store := open(s)
 			router := s.Handle(store, idempotency.ConsumerHandler(createLabel))
@@ -409,7 +409,7 @@ var broken = []struct {
 	},
 	{
 		"does not know the event",
-		[]string{"the event changed nothing"},
+		[]string{"nothing to test, because no rows changed"},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			if msg.Metadata.Get("type") != "order.placed" {
 				return nil

@@ -28,10 +28,10 @@ func TestCalls(t *testing.T) {
 		}},
 		{
 			"without Once",
-			[]string{`the effects were ["charge of O-104" "charge of O-104"] instead of ["charge of O-104"]`, "make the call with Call.Once"},
+			[]string{`the recorded effects were ["charge of O-104" "charge of O-104"] instead of ["charge of O-104"]`, "make the call with Call.Once"},
 			func(provider charge) charge { return provider },
 		},
-		{"with Once and a random key", []string{"the event is never processed", "payment.capture"}, func(provider charge) charge {
+		{"with Once and a random key", []string{handlertest.NotProcessed, "payment.capture"}, func(provider charge) charge {
 			call := newCall(provider)
 			return func(ctx context.Context, order string) (string, error) {
 				return call.Once(ctx, watermill.NewUUID(), order)

@@ -36,7 +36,7 @@ func TestFinalFailuresPassWithANotice(t *testing.T) {
 
 	log := handlertest.Log(t, server(t), failsForGood(false), handlertest.OrderPlaced("O-1"), handlertest.OrderPlaced("O-2"))
 
-	handlertest.RequireParts(t, log, `a success of event "O-2-placed"`, "its OnFinalFailure callback ran instead: no such address")
+	handlertest.RequireParts(t, log, `successful processing of event "O-2-placed"`, "its OnFinalFailure callback ran instead: no such address")
 }
 
 func TestFinalFailureCallbackIsCheckedLikeAHandler(t *testing.T) {

@@ -72,7 +72,7 @@ func TestSlowGoroutineIsFound(t *testing.T) {
 				return s.Handle(store, func(msgs []*message.Message) error { return handle(msgs[0]) })
 			}, handlertest.OrderPlaced("O-104"))
 
-			handlertest.RequireParts(t, finding, "after its handler had returned")
+			handlertest.RequireParts(t, finding, "because the handler had already returned")
 		})
 	}
 }

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	mergeInOrder = "go through msgs in their order"
-	orderUntried = "not tried: the order within a batch"
+	mergeInOrder = "process the messages in order"
+	orderUntried = "not tried: event order within a batch"
 )
 
 // noteLast is a correct handler whose result depends on the order.
@@ -40,11 +40,11 @@ func TestWrongOrderedBatchesAreFound(t *testing.T) {
 		handle   handlertest.BatchHandler
 		want     []string
 	}{
-		"joined sum":   {one, withRows(updateFrom), []string{handlertest.CopyDiffers, "changes a row only once"}},
-		"joined state": {two, withRows("update stock set note = e.sku from (%s) e"), []string{handlertest.PairDiffers, "changes a row only once"}},
+		"joined sum":   {one, withRows(updateFrom), []string{handlertest.CopyDiffers, "updates each row only once"}},
+		"joined state": {two, withRows("update stock set note = e.sku from (%s) e"), []string{handlertest.PairDiffers, "updates each row only once"}},
 		"upsert": {
 			one, withRows("insert into stock (sku) %s on conflict (sku) do update set n = 0"),
-			[]string{"and a copy fails, although", "cannot affect row a second time"},
+			[]string{"and a copy of it failed, even though", "cannot affect row a second time"},
 		},
 		"first wins": {two, func(ctx context.Context, s handlertest.Shop, msgs []*message.Message) error {
 			return noteLast(ctx, s, msgs[:1])
@@ -62,7 +62,7 @@ func TestWrongOrderedBatchesAreFound(t *testing.T) {
 				msgs = msgs[:1]
 			}
 			return noteLast(ctx, s, msgs)
-		}, []string{"at times, " + handlertest.PairDiffers, "ranges over a map"}},
+		}, []string{"a batch of events 1 and 2 sometimes gave a different result than processing the same events one at a time", "ranges over a map"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -93,7 +93,7 @@ func TestCorrectOrderedBatchesPass(t *testing.T) {
 				}
 			}
 			return handlertest.TakeGrouped(ctx, s, msgs)
-		}, "slow: a batch of event 1 and a copy failed"},
+		}, "slow: a batch of event 1 and a copy of it failed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

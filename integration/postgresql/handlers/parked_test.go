@@ -56,7 +56,7 @@ func TestParkedEventIsExplained(t *testing.T) {
 	afterFault := handlertest.Find(t, server(t), billing(t, "insert into invoice values (1)"), event)
 
 	handlertest.RequireParts(t, atCommit, "the event was parked", "duplicate key value")
-	handlertest.RequireParts(t, afterFault, "after one failure, the event was parked", "seen before")
+	handlertest.RequireParts(t, afterFault, "after a simulated failure, the event was parked", "seen before")
 }
 
 func TestParkedEventBesideAProcessedOneIsLogged(t *testing.T) {
@@ -87,6 +87,6 @@ func TestEventOnSeveralTopicsAsksForTopic(t *testing.T) {
 		}, handlertest.OrderPlaced("O-104"))
 	}
 
-	handlertest.RequireParts(t, find(""), "the event is never processed", "unknown order", `["orders" "refunds"], so set s.Topic`)
-	require.NotContains(t, find("orders"), "s.Topic")
+	handlertest.RequireParts(t, find(""), handlertest.NotProcessed, "unknown order", `["orders" "refunds"]; set Service.Topic`)
+	require.NotContains(t, find("orders"), "Service.Topic")
 }

@@ -42,7 +42,7 @@ func TestRaceWithNeedsTheTopicOfTheFirstEvent(t *testing.T) {
 		return router
 	}
 
-	handlertest.RequireParts(t, handlertest.Find(t, server(t), service, message.NewMessage("paid", nil)), "RaceWith", "set s.Topic")
+	handlertest.RequireParts(t, handlertest.Find(t, server(t), service, message.NewMessage("paid", nil)), "RaceWith", "set Service.Topic")
 }
 
 func TestRaceWithHeedsMayDiffer(t *testing.T) {
@@ -79,7 +79,7 @@ func TestRaceWith(t *testing.T) {
 		takeA, takeB = handlertest.TakeStock, "update stock set n = n - 1 where sku = 'B'"
 		ship         = "insert into shipment (order_id) values ('O-104')"
 		copyA        = "insert into label select n from stock where sku = 'A'"
-		never        = "the event of RaceWith is never processed"
+		never        = "the event passed to RaceWith wasn't processed"
 	)
 	for name, c := range map[string]struct {
 		event, topic, id, partner string
@@ -90,7 +90,7 @@ func TestRaceWith(t *testing.T) {
 		"deadlock":                   {takeA + "; " + takeB, "", "2", ship + "; " + takeB + "; " + takeA, nil},
 		"time in one order":          {takeA, "", "2", "insert into shipment (order_id) select 'O-104' from stock where sku = 'A' and n = 100", nil},
 		"only one order succeeds":    {takeA, "", "2", "select 1 / (100 - n) from stock where sku = 'A'", nil},
-		"wrong topic":                {takeA, "stock", "2", takeB, []string{never, "check its topic, name its handler in Install"}},
+		"wrong topic":                {takeA, "stock", "2", takeB, []string{never, "check the event's topic, pass its handler's name to Install"}},
 		"same ID":                    {takeA, "", "1", takeB, []string{never, "different content"}},
 		"error":                      {takeA, "", "2", "select 1 / 0", []string{never, "division by zero"}},
 	} {

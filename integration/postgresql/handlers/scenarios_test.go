@@ -106,12 +106,12 @@ func TestUntriedScenarioIsLogged(t *testing.T) {
 		name, server, want string
 		service            handlertest.Start
 	}{
-		{"hashed ID", server(t), "cannot give a copy another event ID", losingUpdates(func(msg *message.Message) (string, error) {
+		{"hashed ID", server(t), "couldn't give the copy a different event ID", losingUpdates(func(msg *message.Message) (string, error) {
 			return fmt.Sprintf("%x", sha256.Sum256(msg.Payload)), nil
 		})},
-		{"one connection", server(t) + "&pool_max_conns=1", "the second handler did not start", losingUpdates(idempotency.UUIDKey)},
-		{"unique key", server(t), "a second event with the same content fails", executing("invoice (n int unique)", "insert into invoice select 1")},
-		{"stalled rival", server(t), "the second handler", plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
+		{"one connection", server(t) + "&pool_max_conns=1", "the second event didn't start", losingUpdates(idempotency.UUIDKey)},
+		{"unique key", server(t), "the copy (same content, new event ID) failed", executing("invoice (n int unique)", "insert into invoice select 1")},
+		{"stalled rival", server(t), "the second event", plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			mu.Lock()
 			defer mu.Unlock()
 			if err := createLabel(ctx, tx, msg); err != nil {
@@ -119,14 +119,14 @@ func TestUntriedScenarioIsLogged(t *testing.T) {
 			}
 			return createLabel(ctx, tx, msg)
 		})},
-		{"cache", server(t), `a failure at "select 1"`, plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
+		{"cache", server(t), `a simulated failure at the statement "select 1"`, plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			if err := createLabel(ctx, tx, msg); err != nil || isCached.Swap(true) {
 				return err
 			}
 			_, err := tx.Exec(ctx, "select 1")
 			return err
 		})},
-		{"another driver", "sqlite", "open the database with s.Driver", func(s *idempotencytest.Service) *message.Router {
+		{"another driver", "sqlite", "open the database with Service.Driver", func(s *idempotencytest.Service) *message.Router {
 			s.Driver = "sqlite"
 			return onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 				return func(ctx context.Context, tx *sql.Tx, _ *message.Message) error {

@@ -47,14 +47,14 @@ func TestSQLite(t *testing.T) {
 				return err
 			}
 		})},
-		{"ignores the error of a statement", []string{"the tables differ", "- stock: n=99 sku=A", handlertest.TakeStock, handlertest.Ignored}, onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
+		{"ignores the error of a statement", []string{handlertest.TablesDiffer, "- stock: n=99 sku=A", handlertest.TakeStock, handlertest.IgnoredSimulated}, onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
 				_, _ = tx.ExecContext(ctx, handlertest.TakeStock)
 				_, err := tx.ExecContext(ctx, `insert into label (order_id) values (?)`, handlertest.OrderID(msg))
 				return err
 			}
 		})},
-		{"ignores the error of a prepared statement", []string{"the tables differ", handlertest.Ignored}, onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
+		{"ignores the error of a prepared statement", []string{handlertest.TablesDiffer, handlertest.IgnoredSimulated}, onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
 				take, err := tx.PrepareContext(ctx, `update stock set n = n - ? where sku = 'A'`)
 				if err != nil {
@@ -66,20 +66,20 @@ func TestSQLite(t *testing.T) {
 				return err
 			}
 		})},
-		{"sends a mail before the commit", []string{`the effects were ["mail" "mail"] instead of ["mail"]`}, onSQLite(func(s *idempotencytest.Service, _ *sql.DB) handlertest.SQLHandler {
+		{"sends a mail before the commit", []string{`the recorded effects were ["mail" "mail"] instead of ["mail"]`}, onSQLite(func(s *idempotencytest.Service, _ *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
 				s.Effect("", "mail")
 				_, err := tx.ExecContext(ctx, `insert into label (order_id) values (?)`, handlertest.OrderID(msg))
 				return err
 			}
 		})},
-		{"writes through the pool", []string{"the event is never processed", "database is locked", handlertest.Outside}, onSQLite(func(_ *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
+		{"writes through the pool", []string{handlertest.NotProcessed, "database is locked", handlertest.Outside}, onSQLite(func(_ *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, _ *sql.Tx, msg *message.Message) error {
 				_, err := db.ExecContext(ctx, `insert into label (order_id) values (?)`, handlertest.OrderID(msg))
 				return err
 			}
 		})},
-		{"relies on AfterCommit", []string{"the tables differ", "ran after the commit"}, onSQLite(func(_ *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
+		{"relies on AfterCommit", []string{handlertest.TablesDiffer, "ran outside the handler, probably after the commit"}, onSQLite(func(_ *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, _ *sql.Tx, msg *message.Message) error {
 				return idempotency.AfterCommit(ctx, func(ctx context.Context) error {
 					_, err := db.ExecContext(ctx, `insert into label (order_id) values (?)`, handlertest.OrderID(msg))

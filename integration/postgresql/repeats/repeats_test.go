@@ -104,10 +104,10 @@ func TestProtobuf(t *testing.T) {
 func TestProtobufReportsMistakes(t *testing.T) {
 	t.Parallel()
 	for want, events := range map[string][]any{
-		"at least one event type":       nil,
-		"string is not a protobuf":      {"order"},
-		"<nil> is not a protobuf":       {nil},
-		"two event types have the name": {&structpb.Struct{}, &structpb.Struct{}},
+		"at least one event type":        nil,
+		"string is not a protobuf":       {"order"},
+		"<nil> is not a protobuf":        {nil},
+		"two event types are both named": {&structpb.Struct{}, &structpb.Struct{}},
 	} {
 		_, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithProtobuf(marshaler, deterministic, events...))
 		require.ErrorContains(t, err, want)

@@ -264,7 +264,7 @@ func TestAdviceForATransactionAroundRepositoriesWorks(t *testing.T) {
 	}
 
 	err := s.deliver(t, withoutOption, aroundRepositories)
-	require.ErrorContains(t, err, "run those statements on the transaction")
+	require.ErrorContains(t, err, "run statements on that transaction")
 	require.ErrorContains(t, err, "WithStatementRollback")
 
 	require.NoError(t, s.deliver(t, readCommitted, aroundRepositories))
@@ -299,7 +299,7 @@ func TestEmptySubscriberIDIsRefused(t *testing.T) {
 	_, err := postgres.New(t.Context(), pgtest.Pool(t, 1), postgres.WithStatementRollback(""))
 
 	require.ErrorIs(t, err, idempotency.ErrSetup)
-	require.ErrorContains(t, err, "WithStatementRollback: a subscriber ID is empty")
+	require.ErrorContains(t, err, "WithStatementRollback: subscriber IDs must not be empty")
 }
 
 // The handler's first statement is rejected, which must not undo the claims of its batch.
