@@ -225,8 +225,8 @@ func (p *Publisher) logRemaining(ctx context.Context, result drainResult) {
 
 	if result.status == drainSkipped && p.safety == unknownSafety {
 		const hint = "Shutdown didn't forward these messages, " +
-			"because some publishers (such as a wrapped GoChannel) drop messages once the router has stopped; " +
-			"if yours sends them to a real broker, use Start(context.Background(), " +
+			"because some publishers (such as a wrapped GoChannel) drop messages once this process's handlers have " +
+			"stopped; if yours keeps delivering messages, use Start(context.Background(), " +
 			"nil) to let Shutdown forward them (see docs/reference/outbox.md#publishers-that-shutdown-forwards-to)"
 		logger = logger.With("hint", hint)
 	}
