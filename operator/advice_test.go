@@ -13,7 +13,7 @@ import (
 
 const (
 	since     = "--since=2020-03-01T09:30:00.000Z"
-	undoAgain = "undo any newer ones before you repeat the command"
+	undoAgain = "undo any newer ones too before you run this command again"
 )
 
 func TestRefusalsAdviseNoHarm(t *testing.T) {
@@ -26,18 +26,18 @@ func TestRefusalsAdviseNoHarm(t *testing.T) {
 	for line, want := range map[string]string{
 		"forget " + label + " " + since:    "first undo what the handler wrote for each.*" + undoAgain,
 		"forget shipping " + since:         `run pause "shipping".*` + undoAgain,
-		"forget hostile " + since:          "may go on regardless.*" + undoAgain,
-		"forget billing.capture " + since:  "has parked events.*put them back first.*resume.*as the command parked advises",
-		"forget shipping order/1 " + since: "For one event, leave it out",
-		"forget shipping order/1":          "you did not answer yes$",
-		"discard-parked billing placed":    "you did not answer yes$",
-		"resume " + label:                  "you did not answer yes$",
-		"resume other":                     "check your spelling",
-		"retry-all shipping":               "no retry is needed",
+		"forget hostile " + since:          "may be ignoring the pause.*" + undoAgain,
+		"forget billing.capture " + since:  "has parked events.*restore them first.*resume.*resolve each parked event.*idempotency parked ID",
+		"forget shipping order/1 " + since: "To forget a single event, leave out --since",
+		"forget shipping order/1":          "you didn't type yes$",
+		"discard-parked billing placed":    "you didn't type yes$",
+		"resume " + label:                  "you didn't type yes$",
+		"resume other":                     "check the IDs",
+		"retry-all shipping":               "there's nothing to retry",
 		"dismiss billing placed":           "when its retry succeeds",
-		"correct billing placed -":         "name a file",
+		"correct billing placed -":         "pass a file instead",
 		"correct --yes billing placed -":   "is empty",
-		"pause --yes hostile":              "leave its data alone",
+		"pause --yes hostile":              "don't change the handler's data yet",
 	} {
 		_, err := s.answer(t, "", strings.Fields(line)...)
 		require.Error(t, err, line)
@@ -54,14 +54,14 @@ func TestAdviceNamesItsCondition(t *testing.T) {
 	require.ErrorIs(t, s.park(t.Context(), "next", parked.Failure{State: parked.Stuck}), parked.ErrFull)
 	s.Exec(t, "update idempotency_parked_name set served_at = 0")
 
-	require.Regexp(t, "(?s)unless it is stopped for a repair.*If nobody needs a flood.*"+
+	require.Regexp(t, "(?s)unless it was stopped on purpose.*If one ordering key has a flood of events that nobody needs.*"+
 		"If this message can never be delivered, discard.*only if.*nobody needs any of its messages", s.run(t, "status"))
-	require.Contains(t, s.run(t, "parked", "refused"), "Discard this one only when its work is done")
+	require.Contains(t, s.run(t, "parked", "refused"), "Discard it only if its work has been done")
 	require.Contains(t, s.run(t, "discard-parked", "billing", "refused"), "even in a replay")
 	// An empty name is listed only while a subscriber serves it.
 	require.NoError(t, s.table().Maintain(t.Context(), "billing"))
-	require.NotContains(t, s.run(t, "status"), "Parking was full")
-	require.Contains(t, s.run(t, "forget", "shipping", "order/1"), "Unless a replay brings the event")
+	require.NotContains(t, s.run(t, "status"), "parking was full")
+	require.Contains(t, s.run(t, "forget", "shipping", "order/1"), "To have it delivered, replay it, resend it")
 }
 
 func TestForgetSinceReportsNoDeletionAfterAResume(t *testing.T) {
@@ -92,9 +92,9 @@ func TestDiscardingOneOfSeveralEventsEndsTheFullWarning(t *testing.T) {
 	s.stick(t, "first", "no rate", "")
 	s.stick(t, "second", "no rate", "")
 	require.ErrorIs(t, s.park(t.Context(), "third", parked.Failure{State: parked.Stuck}), parked.ErrFull)
-	require.Contains(t, s.run(t, "status"), "Parking was full")
+	require.Contains(t, s.run(t, "status"), "parking was full")
 
 	s.run(t, "discard-parked", "billing", "first")
 
-	require.NotContains(t, s.run(t, "status"), "Parking was full")
+	require.NotContains(t, s.run(t, "status"), "parking was full")
 }

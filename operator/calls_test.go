@@ -14,6 +14,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
+// settleAdvice ends each piece of advice that tells the user to settle a call.
+const settleAdvice = "mark it as executed or not executed"
+
 // charge returns a handler that makes the call capture/P-1, to which the provider responds with providerErr.
 func charge(providerErr error) func(context.Context) error {
 	capture := idempotency.Call[int, string]{
@@ -50,7 +53,7 @@ func (s *site) requireCallAdvice(t *testing.T, want string) {
 		s.get(t, "?parked=1"),
 	} {
 		require.Contains(t, html.UnescapeString(out), want)
-		require.Equal(t, strings.Contains(want, "Settle"), strings.Contains(strings.ToLower(out), "settle"), out)
+		require.Equal(t, strings.Contains(want, settleAdvice), strings.Contains(out, settleAdvice), out)
 	}
 }
 
@@ -59,10 +62,10 @@ func TestAdviceToSettleEndsWithTheAnswer(t *testing.T) {
 	s := newQuietSite(t)
 
 	s.failAndPark(t, charge(errors.New("connection reset")))
-	s.requireCallAdvice(t, "Settle the call capture/P-1 first.")
+	s.requireCallAdvice(t, "Check with the provider whether call capture/P-1 went through, and "+settleAdvice+".")
 
 	s.run(t, "executed", "capture", "P-1", `"ch_1"`)
-	s.requireCallAdvice(t, "has an answer now")
+	s.requireCallAdvice(t, "now has a response")
 	require.NoError(t, s.deliver(t, "failed", "", charge(nil)))
 }
 
@@ -72,17 +75,17 @@ func TestAdviceForACallNamesARepairThatWorks(t *testing.T) {
 	for name, test := range map[string]struct{ damage, advice, repair string }{
 		"OtherRequest": {
 			damage: `update idempotency_call set request = '5000'`,
-			advice: "changing its answer won't help",
+			advice: "changing its response won't help",
 			repair: `update idempotency_call set request = '500'`,
 		},
 		"OtherRequestWithoutAnswer": {
 			damage: `update idempotency_call set request = '5000', answer = null, held_until = now()`,
-			advice: "marking it as not executed lets the new request through",
+			advice: "mark it as not executed to allow the new request",
 			repair: `delete from idempotency_call`,
 		},
 		"UndecodableAnswer": {
 			damage: `update idempotency_call set answer = '1'`,
-			advice: "replace the answer if somebody mistyped it",
+			advice: "replace the response if it was mistyped",
 			repair: `update idempotency_call set answer = '"ch_1"'`,
 		},
 	} {
@@ -109,8 +112,8 @@ func TestAdviceForAnErasedRequest(t *testing.T) {
 
 	s.failAndPark(t, charge(nil))
 
-	s.requireCallAdvice(t, "remove the event instead of retrying it")
-	require.Contains(t, s.get(t, "?do=executed&of=capture&id=P-1"), "A new answer does not help")
+	s.requireCallAdvice(t, "discard or dismiss the event instead of retrying it")
+	require.Contains(t, html.UnescapeString(s.get(t, "?do=executed&of=capture&id=P-1")), "A new response won't help")
 }
 
 func TestAdviceForAnUnusedAnswer(t *testing.T) {
@@ -127,7 +130,7 @@ func TestAdviceForAnUnusedAnswer(t *testing.T) {
 		return charge(nil)(ctx)
 	})
 
-	s.requireCallAdvice(t, "every run uses the same operation key")
+	s.requireCallAdvice(t, "uses the same operation key on every run")
 }
 
 func TestEventWithRetriesLeftNeedsSettlingOnlyIfItsCallIsUncertain(t *testing.T) {
@@ -144,7 +147,7 @@ func TestEventWithRetriesLeftNeedsSettlingOnlyIfItsCallIsUncertain(t *testing.T)
 		out := s.run(t, "parked", "parked")
 
 		require.Contains(t, out, "until its next retry")
-		require.Equal(t, want, strings.Contains(out, "Settle the call"), out)
+		require.Equal(t, want, strings.Contains(out, settleAdvice), out)
 
 		s.run(t, "discard-parked", "billing", "parked")
 		s.run(t, "forget", "billing", "parked")

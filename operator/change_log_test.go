@@ -30,7 +30,7 @@ func TestPartlyFailedBulkChangeIsLoggedWithItsError(t *testing.T) {
 	err := operator.Run(await.Unhurried(t.Context()), store, args, strings.NewReader("yes\n"), &out)
 
 	require.ErrorContains(t, err, "deletion failed")
-	require.Contains(t, out.String(), "Taken off the list: 1 event.")
+	require.Contains(t, out.String(), "Dismissed 1 event.")
 	require.Regexp(t, `level=ERROR .*deletion failed`, log.String())
 	require.Contains(t, log.String(), "events=1")
 }

@@ -104,7 +104,7 @@ func TestPageDoesNotEditWhatABrowserWouldChange(t *testing.T) {
 	for i, payload := range []string{"\xff", "a\x00", "a\r\nb", strings.Repeat("a", 1<<20+1)} {
 		s.stick(t, strconv.Itoa(i), "no rate", payload)
 		body := serve(t, operator.WithCorrections(operator.Handler(s.Store, anybody)), http.MethodGet, fmt.Sprint("?do=correct&of=billing&id=", i+1))
-		require.Contains(t, body, "use the command idempotency correct")
+		require.Contains(t, body, "use &#34;idempotency correct&#34; instead")
 	}
 }
 
@@ -134,7 +134,7 @@ func TestExportIsComplete(t *testing.T) {
 
 	s.Exec(t, "update idempotency_parked set metadata = 'broken' where id = 2")
 	var out bytes.Buffer
-	require.ErrorContains(t, operator.Run(t.Context(), s.Store, []string{"group", "--json", "billing", parked.GroupOf("no rate")}, nil, &out), "the list is incomplete")
+	require.ErrorContains(t, operator.Run(t.Context(), s.Store, []string{"group", "--json", "billing", parked.GroupOf("no rate")}, nil, &out), "the export is incomplete")
 	require.False(t, json.Valid(out.Bytes()))
 }
 
@@ -163,7 +163,7 @@ func TestExportOfAnUnknownSubscriberFails(t *testing.T) {
 
 	for _, subscriber := range []string{"create-label", "Shipping", ""} {
 		var out strings.Builder
-		require.ErrorContains(t, operator.Run(t.Context(), s.Store, []string{"export", subscriber}, nil, &out), "is unknown")
+		require.ErrorContains(t, operator.Run(t.Context(), s.Store, []string{"export", subscriber}, nil, &out), "wasn't found in this database")
 		require.JSONEq(t, "[]", out.String())
 	}
 	require.JSONEq(t, "[]", s.run(t, "export", "orders.create-label"))

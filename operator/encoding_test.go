@@ -53,8 +53,8 @@ func TestCorrectionNamesWhatAnEditorChanged(t *testing.T) {
 		for file, cause := range map[string]string{
 			"\ufeff" + city:                             "byte order mark",
 			"{\"city\":\"Troms\xf8\"}":                  "Windows-1252; save it as UTF-8",
-			inUTF16(binary.LittleEndian, "\ufeff"+city): "byte order mark of UTF-16",
-			inUTF16(binary.BigEndian, "\ufeff"+city):    "byte order mark of UTF-16",
+			inUTF16(binary.LittleEndian, "\ufeff"+city): "UTF-16 byte order mark",
+			inUTF16(binary.BigEndian, "\ufeff"+city):    "UTF-16 byte order mark",
 			inUTF16(binary.LittleEndian, city):          "UTF-16",
 			inUTF16(binary.BigEndian, "Москва"):         "UTF-16",
 		} {
@@ -71,7 +71,7 @@ func TestCorrectionNamesANewLineBreak(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
 	for _, old := range []string{"104", `{"city":`, "plain", "Troms\xf8", "O-104\x00", inUTF16(binary.LittleEndian, "O-104")} {
-		for file, cause := range map[string]string{"105\n": "ends with a line break", "105\r\n": "ends with a line break", "1\r\n05": "CRLF"} {
+		for file, cause := range map[string]string{"105\n": "ends with a newline", "105\r\n": "ends with a newline", "1\r\n05": "CRLF"} {
 			saved, err := s.correct(t, old, file, "--yes")
 			require.ErrorContains(t, err, cause, "%q for %q", file, old)
 			require.Empty(t, saved)
@@ -99,7 +99,7 @@ func TestCorrectionTellsCRLFFromAnExtraLineBreak(t *testing.T) {
 
 		require.Error(t, err, "%q", test.file)
 		require.Equal(t, test.isCRLF, strings.Contains(err.Error(), "CRLF"), "%q: %v", test.file, err)
-		require.Equal(t, test.isExtra, strings.Contains(err.Error(), "ends with a line break"), "%q: %v", test.file, err)
+		require.Equal(t, test.isExtra, strings.Contains(err.Error(), "ends with a newline"), "%q: %v", test.file, err)
 		require.Empty(t, saved)
 	}
 }
@@ -117,7 +117,7 @@ func TestCorrectionKeepsOneThatWasSavedDuringTheQuestion(t *testing.T) {
 
 	err := operator.Run(ctx, s.Store, []string{"correct", "billing", "placed", path}, person, io.Discard)
 
-	require.ErrorContains(t, err, "changed since you looked")
+	require.ErrorContains(t, err, "updated after you last viewed it")
 	require.Equal(t, "theirs", s.correction(t))
 }
 
@@ -155,7 +155,7 @@ func TestPageNamesWhatAnEditorChanged(t *testing.T) {
 	const query = "?do=correct&of=billing&id=1"
 	form := s.look(t, query)
 
-	for text, cause := range map[string]string{"\ufeff" + city: "byte order mark", "O-105\r\n": "ends with a line break", "\"\xf8\"": "UTF-8"} {
+	for text, cause := range map[string]string{"\ufeff" + city: "byte order mark", "O-105\r\n": "ends with a newline", "\"\xf8\"": "UTF-8"} {
 		form.Set("answer", text)
 		code, body := s.post(t, query, form)
 		require.Equal(t, http.StatusUnprocessableEntity, code)

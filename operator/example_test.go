@@ -42,8 +42,8 @@ func Example() {
 		fmt.Println(heading[1])
 	}
 	// Output:
-	// 1 thing needs you
-	// Events that failed
+	// 1 problem needs attention
+	// Failed events
 }
 
 // This example runs the status command on an empty store.
@@ -56,7 +56,7 @@ func ExampleRun() {
 	}
 	// Output:
 	// Nothing here needs you
-	// No processed event is on record.
+	// No processed events were found.
 	//
-	// An event is held in memory while it waits for the database, a lock, a hanging handler or a corrected setting. Held events are not listed here, because they are not in the database. Your alerts and the log name them.
+	// Events that are held in a consumer's memory, for example during a database outage or while a handler hangs, only show up in your alerts and logs.
 }

@@ -80,17 +80,17 @@ func TestEventThatWaitsForCall(t *testing.T) {
 
 	// The call is still young, but the event has failed.
 	_, body := request(t, http.MethodGet, s.URL, nil)
-	require.Contains(t, body, "1 thing needs you")
-	require.Contains(t, body, "Events that failed")
+	require.Contains(t, body, "1 problem needs attention")
+	require.Contains(t, body, "<h2>Failed events</h2>")
 	require.Contains(t, body, "the call may have been executed: connection reset")
 	_, body = request(t, http.MethodGet, s.URL+"?event=order/7", nil)
-	require.Contains(t, body, "Settle the call payment.capture/O-7 first")
+	require.Regexp(t, `[Cc]all payment\.capture/O-7 [^<]*`+settleAdvice, body)
 	require.Contains(t, body, `href="?event=payment.capture%2fO-7"`)
 
 	s.Exec(t, `update idempotency_call set begun_at = begun_at - interval '1 hour', held_until = now()`)
 	_, body = request(t, http.MethodGet, s.URL, nil)
-	require.Contains(t, body, "1 thing needs you", "the event counts with its call")
-	require.Contains(t, body, "for order/7 of billing")
+	require.Contains(t, body, "1 problem needs attention", "the event counts with its call")
+	require.Contains(t, body, "for order/7 in billing")
 	_, body = request(t, http.MethodGet, s.URL+"?event=payment.capture/O-7", nil)
 	require.Contains(t, body, "order/7</bdi></a> for billing")
 	require.Contains(t, s.run(t, "event", "payment.capture/O-7"), "waiting      order/7 for billing")
@@ -101,11 +101,11 @@ func TestEventThatWaitsForCall(t *testing.T) {
 	_, body = request(t, http.MethodGet, s.URL+"?event=order/7", nil)
 	require.Contains(t, body, "cannot unmarshal string")
 	require.Contains(t, body, `href="?event=payment.capture%2fO-7"`)
-	require.Contains(t, s.run(t, "executed", "payment.capture", "O-7", `{"Charge":"ch_1"}`), `answer       "ch_1"`)
+	require.Contains(t, s.run(t, "executed", "payment.capture", "O-7", `{"Charge":"ch_1"}`), `response     "ch_1"`)
 	require.NoError(t, s.deliver(t, "order/7", "", pay))
 	require.Equal(t, "ch_1", charge)
 	_, body = request(t, http.MethodGet, s.URL, nil)
-	require.Contains(t, body, "No event is parked or has failed")
+	require.Contains(t, body, "No failed or parked events")
 }
 
 func TestFailedConflictSaysWhatHelps(t *testing.T) {
@@ -118,20 +118,20 @@ func TestFailedConflictSaysWhatHelps(t *testing.T) {
 	_, body := request(t, http.MethodGet, s.URL+"?event=order/8", nil)
 	require.Contains(t, body, "processed the event just now")
 	require.Contains(t, body, "event ID reused with different content")
-	require.Contains(t, body, "publish this one with an event ID of its own")
+	require.Contains(t, body, "republish this one with a new event ID")
 	out := s.run(t, "event", "order/8")
-	require.Contains(t, out, "billing skips redeliveries")
-	require.Contains(t, out, "publish this one with an event ID of its own")
+	require.Contains(t, out, "billing will skip redeliveries")
+	require.Contains(t, out, "republish this one with a new event ID")
 
 	const dismiss = "?do=dismiss&of=billing&id=order/8"
 	form := s.look(t, dismiss)
 	require.ErrorIs(t, s.deliver(t, "order/8", "14 EUR", succeed), idempotency.ErrConflict)
 	code, body := s.post(t, dismiss, form)
 	require.Equal(t, http.StatusConflict, code)
-	require.Contains(t, body, "2 times in all")
+	require.Contains(t, body, "2 times in total")
 	code, body = s.post(t, dismiss, s.look(t, dismiss))
 	require.Equal(t, http.StatusOK, code)
-	require.Contains(t, body, "The event was taken off the list.")
+	require.Contains(t, body, "The failed event was dismissed.")
 	require.NotContains(t, body, "event ID reused")
 	require.Contains(t, body, "processed the event just now")
 }
@@ -142,13 +142,13 @@ func TestFailureWithoutEventID(t *testing.T) {
 	require.ErrorIs(t, s.deliver(t, "", "", nil), idempotency.ErrMissingKey)
 
 	_, body := request(t, http.MethodGet, s.URL, nil)
-	require.Contains(t, body, "Without an event ID")
+	require.Contains(t, body, "(no event ID)")
 	_, body = request(t, http.MethodGet, s.URL+"?event=", nil)
 	require.Contains(t, body, "event ID is missing")
 	code, _ := s.post(t, "?do=dismiss&of=billing&id=", url.Values{})
 	require.Equal(t, http.StatusOK, code)
 	_, body = request(t, http.MethodGet, s.URL, nil)
-	require.NotContains(t, body, "Without an event ID")
+	require.NotContains(t, body, "(no event ID)")
 }
 
 // wrapper hides the optional interfaces of a store.

@@ -51,8 +51,8 @@ func TestPageKeepsTheNameDuringAnOutage(t *testing.T) {
 
 	body := serve(t, page, http.MethodGet, "")
 	require.Contains(t, body, ", schema "+s.Pool.Config().ConnConfig.RuntimeParams["search_path"])
-	require.Contains(t, body, "It is not known whether events are flowing")
-	require.NotRegexp(t, "No (processed )?event", body)
+	require.Contains(t, body, "Couldn&#39;t check whether events are being processed")
+	require.NotRegexp(t, "No (processed |failed or parked )?event", body)
 	require.Contains(t, serve(t, operator.Handler(s.Store, nil), http.MethodGet, ""), "<title>unknown database")
 }
 
@@ -78,7 +78,7 @@ func TestUncheckedFlowDoesNotLookHealthy(t *testing.T) {
 
 		require.Contains(t, page.Body.String(), "<h1>This page is incomplete</h1>")
 		require.NoError(t, err)
-		require.Regexp(t, "^Nothing here needs you\nIt is not known whether events are flowing: the database took longer", out.String())
+		require.Regexp(t, "^Nothing here needs you\nCouldn't check whether events are being processed: the database took longer", out.String())
 	})
 }
 
@@ -87,7 +87,7 @@ func TestStoreWithoutFailuresDoesNotDenyThem(t *testing.T) {
 
 	body := serve(t, operator.Handler(struct{ operator.Store }{idempotencytest.NewMemStore()}, nil), http.MethodGet, "")
 
-	require.Contains(t, body, "<h1>This page has no problem to list</h1>")
+	require.Contains(t, body, "<h1>No problems to show</h1>")
 	require.Contains(t, body, "<title>Idempotency</title>")
 }
 

@@ -62,14 +62,14 @@ func TestGroupOfFailures(t *testing.T) {
 	for _, text := range []string{"timeout", "billing", "paid/"} {
 		body := s.get(t, "?event="+text)
 		require.Contains(t, body, "paid/2")
-		require.NotContains(t, body, "Nothing matches")
+		require.NotContains(t, body, "No matches were found")
 	}
 
 	dismiss := link(t, s.get(t, link(t, overview, "?group=")), "?do=dismiss-group")
 	form := s.look(t, dismiss)
 	s.fail(t, "paid/9", "book O-9: timeout")
 	_, body := s.post(t, dismiss, form)
-	require.Contains(t, body, "Taken off the list: 3 events.")
+	require.Contains(t, body, "Dismissed 3 events.")
 	require.Contains(t, body, "paid/9")
 	require.Contains(t, body, "no such card")
 }
@@ -85,7 +85,7 @@ func TestFailureIsDescribed(t *testing.T) {
 	require.NotContains(t, s.get(t, "")+s.run(t, "status"), "goroutine")
 	require.Contains(t, s.get(t, "?event=panics"), "goroutine 7\n  main.go:12")
 	require.Regexp(t, `goroutine 7\n +main.go:12`, s.run(t, "event", "panics"))
-	require.NotContains(t, s.run(t, "event", "calls"), "Settle the call")
+	require.NotContains(t, s.run(t, "event", "calls"), settleAdvice)
 
 	out := s.run(t, "event", "--json", "controls")
 	require.Regexp(t, `^[ -~\n]+$`, out+s.run(t, "status", "--json"))
@@ -94,9 +94,9 @@ func TestFailureIsDescribed(t *testing.T) {
 	require.Equal(t, controls, events[0].Failed.Error)
 	require.Contains(t, out, `"Kind": "failed"`)
 
-	require.Contains(t, s.get(t, "?event=calls"), "has not failed since")
+	require.Contains(t, s.get(t, "?event=calls"), "hasn&#39;t failed since")
 	s.Exec(t, `update idempotency_failure set times = 9, failed_at = now()`)
-	require.Contains(t, s.get(t, "?event=calls"), "may block its partition")
+	require.Contains(t, s.get(t, "?event=calls"), "may be blocking its partition")
 }
 
 func TestDroppedFailuresAreReported(t *testing.T) {
@@ -113,12 +113,12 @@ func TestDroppedFailuresAreReported(t *testing.T) {
 	}
 
 	body := serve(t, page, http.MethodGet, "")
-	require.Contains(t, body, "At least 1 thing needs you")
-	require.Contains(t, body, "dropped 11 older events")
+	require.Contains(t, body, "At least 1 problem needs attention")
+	require.Contains(t, body, "no longer shows 11 older events")
 	require.Contains(t, serve(t, page, http.MethodGet, "?event=3"), "may also have failed")
 
 	serve(t, page, http.MethodPost, link(t, body, "?do=dismiss"))
-	require.Contains(t, serve(t, page, http.MethodGet, ""), "No event is parked or has failed")
+	require.Contains(t, serve(t, page, http.MethodGet, ""), "No failed or parked events")
 }
 
 func TestPageIsBounded(t *testing.T) {
@@ -127,7 +127,7 @@ func TestPageIsBounded(t *testing.T) {
 	s.Exec(t, `insert into idempotency_produced_message select 'billing', 'order/1', i, '', '{}', repeat('<', 9000)::bytea from generate_series(1, 200) i`)
 	s.Exec(t, `update idempotency_call set request = ('"' || repeat('x', 500000) || '"')::bytea`)
 
-	for query, note := range map[string]string{"?event=order/1": "190 more left out", "?event=payment.capture/O-1": "more bytes left out"} {
+	for query, note := range map[string]string{"?event=order/1": "190 more not shown", "?event=payment.capture/O-1": "more bytes left out"} {
 		body := s.get(t, query)
 		require.Less(t, len(body), 200<<10)
 		require.Contains(t, body, note)

@@ -42,7 +42,7 @@ func (s *site) refuses(t *testing.T, want string, args ...string) {
 	t.Helper()
 	err := operator.Run(await.Unhurried(t.Context()), s.Store, append(args, "--yes"), nil, new(strings.Builder))
 	require.ErrorContains(t, err, want, args)
-	require.NotContains(t, err.Error(), "settled")
+	require.NotContains(t, err.Error(), "already dealt with")
 }
 
 // submit presses the button whose form has that address, and returns the query of the next page.
@@ -74,9 +74,9 @@ func TestRetryAll(t *testing.T) {
 	result := s.submit(t, link(t, s.get(t, ""), "?do=retry-all"), "")
 
 	s.AwaitParked(t, "other")
-	require.Contains(t, s.get(t, result), "The retry of 2 events has ended, and none failed.")
-	s.refuses(t, "takes a subscriber ID that has parked events", "retry-all", "ship")
-	s.refuses(t, "takes a subscriber ID that has parked events", "retry-all", "")
+	require.Contains(t, s.get(t, result), "The retry of 2 events has finished with no failures.")
+	s.refuses(t, "takes the subscriber ID of a handler with parked events", "retry-all", "ship")
+	s.refuses(t, "takes the subscriber ID of a handler with parked events", "retry-all", "")
 	s.refuses(t, "wrong number of arguments", "retry-all", "billing", "other")
 }
 
@@ -85,7 +85,7 @@ func TestRetryAllLeavesOutHalfCommittedEvents(t *testing.T) {
 	s := newQuietSite(t)
 	require.NoError(t, s.park(t.Context(), "half", parked.Failure{State: parked.Stuck, Error: fault.HalfDoneText, DespiteClaim: true}))
 
-	s.refuses(t, "half-committed", "retry-all", "billing")
+	s.refuses(t, "committed part of its work for every remaining event", "retry-all", "billing")
 }
 
 func TestCommandsTakePrintedIDs(t *testing.T) {
@@ -116,14 +116,14 @@ func TestCommandsTakePrintedIDs(t *testing.T) {
 	s.refuses(t, "use discard-parked", "discard", "billing", id)
 	s.refuses(t, "when its retry succeeds", "dismiss", "billing", id)
 	s.refuses(t, "a group of parked events", "discard-group", "billing", id)
-	s.refuses(t, "ID, number or group of a parked event", "discard-parked", "shipping", id)
-	s.refuses(t, "ID, number or group of a parked event", "discard-parked", "billing", "")
+	s.refuses(t, "a parked event's ID, number or group", "discard-parked", "shipping", id)
+	s.refuses(t, "a parked event's ID, number or group", "discard-parked", "billing", "")
 	require.Contains(t, s.run(t, "discard-parked", "billing.capture", id), "The event was discarded.")
-	require.Contains(t, s.run(t, "discard-parked", "billing", parked.GroupOf("no ID")), "Discarded: 1 event.")
+	require.Contains(t, s.run(t, "discard-parked", "billing", parked.GroupOf("no ID")), "Discarded 1 event.")
 
 	s.fail(t, "failed", "timeout")
 	require.Contains(t, s.run(t, "event", parked.GroupOf("timeout")), "timeout")
-	require.Contains(t, s.run(t, "dismiss", "billing", parked.GroupOf("timeout")), "Taken off the list: 1 event.")
+	require.Contains(t, s.run(t, "dismiss", "billing", parked.GroupOf("timeout")), "Dismissed 1 event.")
 }
 
 func TestAmbiguousIDChangesNothing(t *testing.T) {
@@ -133,9 +133,9 @@ func TestAmbiguousIDChangesNothing(t *testing.T) {
 	s.stick(t, "twice", "no card", "first")
 	s.stick(t, "twice", "no card", "second")
 
-	s.refuses(t, "+2  twice, waiting for you: no card\n  +1  2, ", "discard-parked", "billing", "2")
+	s.refuses(t, "+2  twice, needs attention: no card\n  +1  2, ", "discard-parked", "billing", "2")
 	s.refuses(t, "2 parked events have this ID", "discard-parked", "billing", "twice")
-	require.Contains(t, s.run(t, "retry", "billing", "2", "--yes"), "The retry was requested", "a script's number keeps its meaning")
+	require.Contains(t, s.run(t, "retry", "billing", "2", "--yes"), "A retry was requested", "a script's number keeps its meaning")
 	require.Contains(t, s.run(t, "discard-parked", "billing", "+2"), "twice")
 
 	code, _ := s.post(t, "?do=discard-parked&of=billing&id=2", nil)
@@ -166,7 +166,7 @@ func TestQuestionListsErrors(t *testing.T) {
 		require.Regexp(t, `30 events: order …: shard 0: status 401\n +error +2 events: order …: shard 0: status 404`, out)
 		for _, text := range []string{body, out} {
 			require.Equal(t, 20, strings.Count(text, "status "))
-			require.Contains(t, text, "Not shown: 1 other error of 1 event.")
+			require.Contains(t, text, "Not shown: 1 other error affecting 1 event.")
 		}
 	}
 }
@@ -197,22 +197,22 @@ func TestPageShowsAFinalFailure(t *testing.T) {
 		await.True(t, func() bool { return strings.Contains(s.get(t, query), text) }, text)
 	}
 
-	awaitText(s.submit(t, "?do=retry&of=ship&id=1", ""), "The retry failed for good")
-	awaitText(s.submit(t, "?do=retry-all&of=ship", ""), "at least one event has failed for good")
+	awaitText(s.submit(t, "?do=retry&of=ship&id=1", ""), "The retry failed permanently")
+	awaitText(s.submit(t, "?do=retry-all&of=ship", ""), "At least one event has failed permanently")
 
 	page := s.get(t, "?event=placed/1")
 	require.Regexp(t, `(?s)its OnFinalFailure callback ran.*<dt>Error</dt>.*no rate for &lt;O-1&gt;.*Audit log`, page)
 	require.NotContains(t, page, "processed the event")
-	require.Regexp(t, `The event failed for good in ship at .*: no rate for O-2`, s.get(t, "?changes=ship"))
+	require.Regexp(t, `The event failed permanently in ship at .*: no rate for O-2`, s.get(t, "?changes=ship"))
 
 	for _, query := range []string{"", "?event=laced/2", "?event=rate+for+O-2"} {
 		page := s.get(t, query)
 		require.Regexp(t, `(?s)Latest final failures.*placed/2.*no rate for O-2`, page, query)
-		require.NotRegexp(t, `Nothing matches|<small>processed`, page, query)
+		require.NotRegexp(t, `No matches were found|<small>processed`, page, query)
 	}
 
 	s.Exec(t, "delete from idempotency_call; delete from idempotency_produced_message")
-	require.Contains(t, s.get(t, ""), "<h1>An event failed for good")
+	require.Contains(t, s.get(t, ""), "<h1>An event failed permanently")
 	s.Exec(t, "update idempotency_change set changed_at = changed_at - interval '25 hours'")
 	require.NotContains(t, s.get(t, ""), "final failures")
 }
@@ -231,11 +231,11 @@ func TestPageShowsHowARetryEnded(t *testing.T) {
 	require.Contains(t, ended(failed), "The retry failed: no rate for O-1")
 
 	s.IsFixed.Store(true)
-	require.Contains(t, ended(s.submit(t, retry, "")), "The retry succeeded.")
+	require.Contains(t, ended(s.submit(t, retry, "")), "The retry succeeded, and the event has been processed.")
 
 	s.stick(t, "paid/1", "no card", "")
 	unserved := s.submit(t, "?do=retry&of=billing&id=2", "")
-	require.Contains(t, ended(unserved), "has not ended yet")
+	require.Contains(t, ended(unserved), "hasn&#39;t finished yet")
 	s.run(t, "discard-parked", "billing", "paid/1")
 	require.Contains(t, s.get(t, unserved), "The event is no longer parked.")
 }
@@ -259,7 +259,7 @@ func TestPageFollowsTheRetryOfAGroup(t *testing.T) {
 	_, err := table.Finish(t.Context(), taken["b"], 0)
 	require.NoError(t, err)
 	body = s.get(t, result)
-	require.Contains(t, body, "The retry of 2 events has ended. Since it began, 1 parked event of this subscriber failed.")
+	require.Contains(t, body, "The retry of 2 events has finished. Since it started, 1 parked event failed in this handler.")
 	require.NotContains(t, body, reload)
 }
 
@@ -274,7 +274,7 @@ func TestJSONIsIndented(t *testing.T) {
 		},
 		"invalid": {`{"a":1,}`, `{"a":1,}`},
 		"fits":    {"[" + strings.Repeat("1,", 8000) + "2]", "  1,\n  2\n]"},
-		"cut":     {"[" + strings.Repeat("1,", 9000) + "2]", "A part of the message is left out."},
+		"cut":     {"[" + strings.Repeat("1,", 9000) + "2]", "This message is truncated"},
 		"deep":    {deep, "[\n  [\n"},
 	} {
 		s.stick(t, id, "no card", test.payload)
@@ -294,7 +294,7 @@ func TestParkedConflictOffersWhatHelps(t *testing.T) {
 		for _, query := range queries {
 			body := s.get(t, query)
 			require.NotContains(t, body, "?do=retry", query)
-			require.Contains(t, body, "publish this one with an event ID of its own", query)
+			require.Contains(t, body, "republish this one with a new event ID", query)
 			require.Contains(t, body, "?do=discard-", query)
 		}
 	}
@@ -305,7 +305,7 @@ func TestParkedConflictOffersWhatHelps(t *testing.T) {
 	s.Send(t, "placed/1", "O-1", "14 EUR")
 	check("", link(t, s.get(t, ""), "?group="))
 
-	require.Regexp(t, "a retry fails again.*If it corrects the first one.*then discard it", s.run(t, "retry", "ship", "1"))
+	require.Regexp(t, "retrying this one won't help.*If this one corrects the first.*discard the parked event afterward", s.run(t, "retry", "ship", "1"))
 }
 
 func TestSearchDoesNotDenyAProcessedEvent(t *testing.T) {
@@ -317,8 +317,8 @@ func TestSearchDoesNotDenyAProcessedEvent(t *testing.T) {
 		require.Contains(t, out, "/shop E-7")
 	}
 	for _, out := range []string{s.get(t, "?event=E-8"), s.run(t, "event", "E-8")} {
-		require.Contains(t, out, "the event may have been processed")
-		require.Contains(t, out, "its source, a space and its id")
+		require.Contains(t, out, "the event may still have been processed")
+		require.Contains(t, out, "the source and id separated by a space")
 	}
-	require.Contains(t, s.run(t, "event", "/shop E-7"), "billing skips redeliveries")
+	require.Contains(t, s.run(t, "event", "/shop E-7"), "billing will skip redeliveries")
 }

@@ -55,8 +55,8 @@ func TestOutboxAdviceFitsTheCause(t *testing.T) {
 			"no instance has reported.*no queue for labels.*calls Start", "discard-outbox",
 		},
 		"number reused":  {"update idempotency_outbox set uuid = 'another'", "is gone.*Check again", "no queue"},
-		"damaged record": {"update idempotency_change set changed_by = 'x'", "not being published", "no queue"},
-		"not migrated":   {"drop table idempotency_change", "can't be read.*outbox cannot", "no instance has"},
+		"damaged record": {"update idempotency_change set changed_by = 'x'", "hasn't resumed publishing", "no queue"},
+		"not migrated":   {"drop table idempotency_change", "couldn't be looked up.*outbox cannot", "no instance has"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -65,8 +65,11 @@ func TestOutboxAdviceFitsTheCause(t *testing.T) {
 
 				page := serve(t, operator.WithoutPayloads(operator.Handler(s.Store, nil)), http.MethodGet, "")
 
-				for _, text := range []string{s.run(t, "status", "--no-payloads"), html.UnescapeString(page)} {
-					require.Regexp(t, "(?s)1 thing needs you.*"+test.want, text)
+				for headline, text := range map[string]string{
+					"1 thing needs you":         s.run(t, "status", "--no-payloads"),
+					"1 problem needs attention": html.UnescapeString(page),
+				} {
+					require.Regexp(t, "(?s)"+headline+".*"+test.want, text)
 					require.NotContains(t, text, test.unwanted)
 					require.NotContains(t, text, "payload labels")
 				}

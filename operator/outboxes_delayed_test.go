@@ -18,7 +18,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/shards"
 )
 
-const highlightedOutboxes = `class="card open">\s*<h2>Outboxes`
+const (
+	highlightedOutboxes = `class="card open">\s*<h2>Outboxes`
+	delayedLookupHint   = "Delayed messages can&#39;t be looked up"
+)
 
 func TestWaitingDelayedMessagesNeedNoAttention(t *testing.T) {
 	t.Parallel()
@@ -27,7 +30,7 @@ func TestWaitingDelayedMessagesNeedNoAttention(t *testing.T) {
 	s.Delay(t, 0, "now()")
 	require.Regexp(t, `\nidempotency_outbox_delayed +0 delayed messages +-\n`, s.run(t, "status"))
 	for _, query := range []string{"?event=reminder/1", "?outbox=idempotency_outbox"} {
-		require.NotContains(t, s.get(t, query), "Delayed messages cannot be looked up", query)
+		require.NotContains(t, s.get(t, query), delayedLookupHint, query)
 	}
 
 	s.Delay(t, 1, "'9998-12-31 23:59:59Z'")
@@ -42,7 +45,7 @@ func TestWaitingDelayedMessagesNeedNoAttention(t *testing.T) {
 	require.Regexp(t, `\nidempotency_outbox +0 messages`, out)
 	require.Regexp(t, `at least 10,000 delayed messages .* UTC, \d minutes? ago`, out)
 	require.NotContains(t, s.run(t, "event", "order/1"), "idempotency_outbox_delayed")
-	require.NotRegexp(t, "overdue|cannot be read", out)
+	require.NotRegexp(t, "overdue|can't be read", out)
 
 	page := s.get(t, "")
 	require.Contains(t, page, "_delayed <small>at least 10,000 delayed messages")
@@ -54,11 +57,11 @@ func TestOverdueDelayedMessagesNeedAttention(t *testing.T) {
 	s := newQuietSite(t)
 	s.Delay(t, 3, "now() - interval '2 hours'")
 
-	for _, out := range []string{s.run(t, "status"), s.get(t, "")} {
-		require.Contains(t, out, "1 thing needs you")
+	for headline, out := range map[string]string{"1 thing needs you": s.run(t, "status"), "1 problem needs attention": s.get(t, "")} {
+		require.Contains(t, out, headline)
 		require.Contains(t, out, "overdue by 2 hours (row 1)")
 		require.Contains(t, out, "outbox.WithDelays")
-		require.NotContains(t, out, "Discard that message")
+		require.NotContains(t, out, "discard-outbox")
 	}
 	require.Contains(t, s.run(t, "event", "order/1"), "overdue by 2 hours")
 	require.Regexp(t, highlightedOutboxes+`(?s).*_delayed <small class="warm">3 delayed`, s.get(t, ""))
@@ -73,12 +76,12 @@ func TestFailedLookupsMentionDelayedMessages(t *testing.T) {
 	s.Delay(t, 1, "now() + interval '1 day'")
 
 	for _, query := range []string{"?event=reminder/1", "?outbox=idempotency_outbox", "?outbox=idempotency_outbox_delayed"} {
-		require.Contains(t, s.get(t, query), "Delayed messages cannot be looked up", query)
+		require.Contains(t, s.get(t, query), delayedLookupHint, query)
 	}
 
 	// An unrelated outbox that can't be read hides neither the result nor the hint.
 	s.Exec(t, `create table idempotency_broken_outbox as select 'a' as "offset", '' as metadata, now() as created_at`)
-	require.Contains(t, s.get(t, "?outbox=idempotency_outbox"), "Delayed messages cannot be looked up")
+	require.Contains(t, s.get(t, "?outbox=idempotency_outbox"), delayedLookupHint)
 	s.Exec(t, "drop table idempotency_broken_outbox")
 
 	_, err := s.answer(t, "yes\n", "discard-outbox", "idempotency_outbox_delayed", "1")
@@ -108,8 +111,8 @@ func TestUnreadableDelayedMessagesMakeTheStatusIncomplete(t *testing.T) {
 	out := s.run(t, "status")
 
 	require.Contains(t, out, "This page is incomplete")
-	require.Regexp(t, `(?s)idempotency_outbox +0 messages.*idempotency_outbox_delayed +cannot be read.*has SELECT`, out)
-	require.Regexp(t, highlightedOutboxes+`(?s).*has SELECT.*_delayed <small class="warm">cannot be read`,
+	require.Regexp(t, `(?s)idempotency_outbox +0 messages.*idempotency_outbox_delayed +can't be read.*has SELECT`, out)
+	require.Regexp(t, highlightedOutboxes+`(?s).*_delayed <small class="warm">can&#39;t be read.*has SELECT`,
 		serve(t, operator.Handler(s.Store, anybody), http.MethodGet, ""))
 
 	// A role for monitoring doesn't have to see the payloads.
@@ -143,7 +146,7 @@ func TestShardsReportTheirDelayedMessages(t *testing.T) {
 	require.ErrorContains(t, err, "read the delayed messages in idempotency_outbox_delayed")
 	require.Contains(t, out.String(), "At least 2 things need you")
 	require.Regexp(t, `east/idempotency_outbox +1 message .* label/1`, out.String())
-	require.Regexp(t, `east/idempotency_outbox_delayed +cannot be read`, out.String())
+	require.Regexp(t, `east/idempotency_outbox_delayed +can't be read`, out.String())
 	require.Regexp(t, `west/idempotency_outbox_delayed +2 delayed messages .* overdue by 1 hour`, out.String())
 }
 

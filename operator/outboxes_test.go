@@ -33,7 +33,7 @@ func TestOutboxMessageIsDiscardedAsSeen(t *testing.T) {
 
 	err := operator.Run(await.Unhurried(t.Context()), s.Store, []string{"discard-outbox", "idempotency_outbox", "1"}, person, io.Discard)
 
-	require.ErrorContains(t, err, "changed")
+	require.ErrorContains(t, err, "updated after you last viewed it")
 	var left int
 	require.NoError(t, s.Pool.QueryRow(t.Context(), "select count(*) from idempotency_outbox").Scan(&left))
 	require.Equal(t, 1, left)

@@ -77,9 +77,9 @@ func TestPageDoesNotWaitForCharts(t *testing.T) {
 		page.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
 
 		require.Equal(t, http.StatusOK, w.Code)
-		require.Contains(t, w.Body.String(), "No event is parked or has failed")
+		require.Contains(t, w.Body.String(), "No failed or parked events")
 		require.Equal(t, 1, strings.Count(w.Body.String(), "<svg"))
-		require.Equal(t, 1, strings.Count(w.Body.String(), "Took too long; reload"))
+		require.Equal(t, 1, strings.Count(w.Body.String(), "Timed out; reload to retry"))
 	})
 }
 
@@ -121,7 +121,7 @@ func TestPageLogsChanges(t *testing.T) { //nolint:paralleltest // Parallel tests
 	require.Equal(t, http.StatusOK, code)
 	code, body := request(t, http.MethodPost, s.URL+forget, http.Header{})
 	require.Equal(t, http.StatusConflict, code)
-	require.Contains(t, body, "there is nothing to change")
+	require.Contains(t, body, "that item wasn&#39;t found")
 
 	require.Contains(t, strings.Join(log.All()[before:], ""), "user=ann action=forget of=shipping id=order/1 error=<nil>")
 }
@@ -138,7 +138,7 @@ func TestWithLogger(t *testing.T) {
 	require.NoError(t, operator.Run(t.Context(), store, []string{"forget", "--yes", "billing", "order/1"}, nil, io.Discard))
 
 	require.Len(t, log.With("level=INFO", "user=ann", "of=shipping", "subscriber=shipping"), 1)
-	require.Len(t, log.With("level=ERROR", "nothing to change"), 1)
+	require.Len(t, log.With("level=ERROR", "that item wasn't found"), 1)
 	require.Len(t, log.With("level=INFO", "subscriber=billing"), 1)
 
 	require.NoError(t, operator.Run(t.Context(), store, []string{"not-executed", "--yes", "payment.capture", "O-1"}, nil, io.Discard))

@@ -3,6 +3,7 @@ package operator_test
 import (
 	"encoding/json"
 	"fmt"
+	"html"
 	"net/http"
 	"strings"
 	"testing"
@@ -27,7 +28,7 @@ type shop struct {
 func newShop(t *testing.T) shop {
 	t.Helper()
 	s := newSite(t)
-	require.NotContains(t, s.get(t, ""), "could not be read", "the page works before the table exists")
+	require.NotContains(t, html.UnescapeString(s.get(t, "")), "couldn't be read", "the page works before the table exists")
 	return shop{s, operatortest.NewShop(t, s.Site)}
 }
 
@@ -47,8 +48,8 @@ func TestParkedGroupIsChangedAsSeen(t *testing.T) { //nolint:paralleltest // Par
 	code, _ = s.post(t, "?do=discard-group&of=ship&id="+parked.GroupOf("no rate for Norway"), form)
 	require.Equal(t, http.StatusConflict, code, "the form is from another group")
 	_, body := s.post(t, discard, form)
-	require.Contains(t, body, "Discarded: 2 events.")
-	require.Contains(t, s.get(t, "?event=placed/1"), "somebody discarded the event")
+	require.Contains(t, body, "Discarded 2 events.")
+	require.Contains(t, s.get(t, "?event=placed/1"), "someone discarded the event")
 
 	var status struct{ ParkedGroups []parking.Group }
 	require.NoError(t, json.Unmarshal([]byte(s.run(t, "status", "--json")), &status))
@@ -79,15 +80,15 @@ func TestParkedEventInCommand(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(s.run(t, "event", "--json", "paid/1")), &events))
 	first, second := events[0].Parked.Ahead.ID.String(), events[0].Parked.ID.String()
 
-	require.Regexp(t, `placed/1 +ship .* waiting for you +no rate for O-1`, s.run(t, "status"))
+	require.Regexp(t, `placed/1 +ship .* needs attention +no rate for O-1`, s.run(t, "status"))
 	require.Contains(t, s.run(t, "event", "no rate"), "placed/1")
 	require.Contains(t, s.run(t, "parked", first), `Bergen\u001b`)
 	require.NotContains(t, s.run(t, "parked", "--no-payloads", first), "Bergen")
 	for args, problem := range map[string]string{
-		"retry ship " + second:            "waits behind an earlier one",
-		"discard-parked billing " + first: "nothing to change",
-		"discard-parked ship placed/2":    "nothing to change",
-		"discard-group ship other":        "nothing to change",
+		"retry ship " + second:            "is waiting behind an earlier event",
+		"discard-parked billing " + first: "no match was found",
+		"discard-parked ship placed/2":    "no match was found",
+		"discard-group ship other":        "no match was found",
 	} {
 		require.ErrorContains(t, operator.Run(await.Unhurried(t.Context()), s.Store, strings.Fields("--yes "+args), nil, new(strings.Builder)), problem)
 	}
@@ -104,7 +105,7 @@ func TestPayloadsAreProtected(t *testing.T) {
 	s.Send(t, "order/1", "O-1", strings.Repeat("Bergen", 100_000))
 
 	body := s.get(t, "?event=order/1")
-	require.Contains(t, body, "The payload has 600,000 bytes")
+	require.Contains(t, body, "the full payload is 600,000 bytes")
 	require.Less(t, len(body), 50<<10)
 
 	_, body = request(t, http.MethodGet, s.URL+"?event=order/1", http.Header{"X-Guest": {"1"}})
@@ -135,8 +136,8 @@ func TestUnservedEventsNeedAPerson(t *testing.T) {
 
 	s.Exec(t, `update idempotency_parked_name set served_at = 1`)
 
-	for _, out := range []string{s.get(t, ""), s.run(t, "status")} {
-		require.Contains(t, out, "2 things need you")
-		require.Contains(t, out, "No running subscriber serves ship, which has 2 parked events")
+	for headline, out := range map[string]string{"2 problems need attention": s.get(t, ""), "2 things need you": s.run(t, "status")} {
+		require.Contains(t, out, headline)
+		require.Contains(t, out, "ship has 2 parked events, but no instance is running that handler")
 	}
 }

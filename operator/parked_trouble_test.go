@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	"html"
 	"net/http"
 	"strings"
 	"testing"
@@ -60,9 +61,9 @@ func TestFullParkingNeedsAPerson(t *testing.T) {
 
 	require.ErrorIs(t, s.park(t.Context(), "2", parked.Failure{State: parked.Retrying}), parked.ErrFull)
 
-	for _, out := range []string{s.get(t, ""), s.run(t, "status")} {
-		require.Contains(t, out, "thing needs you")
-		require.Contains(t, out, "Parking was full for billing within the last minute")
+	for headline, out := range map[string]string{"problem needs attention": html.UnescapeString(s.get(t, "")), "thing needs you": s.run(t, "status")} {
+		require.Contains(t, out, headline)
+		require.Contains(t, out, "billing couldn't park a message within the last minute, because parking was full")
 	}
 }
 
@@ -95,7 +96,7 @@ func TestRoleThatCannotSeeParkedEventsIsTold(t *testing.T) {
 
 	for _, query := range []string{"", "?event=unknown"} {
 		body := serve(t, operator.Handler(store, nil), http.MethodGet, query)
-		require.NotRegexp(t, "No event is parked or has failed|Nothing matches", body)
+		require.NotRegexp(t, "No failed or parked events|No matches were found", body)
 		require.Contains(t, body, "may not read the tables idempotency_parked")
 	}
 	require.NoError(t, operator.Run(await.Unhurried(t.Context()), store, []string{"event", "--json", "order/1"}, nil, new(strings.Builder)))
@@ -106,5 +107,5 @@ func TestRoleThatCannotSeeParkedEventsIsTold(t *testing.T) {
 		require.Empty(t, out.String())
 	}
 	require.NoError(t, operator.Run(t.Context(), store, []string{"skip", "--yes", "billing", "order/2"}, nil, &out))
-	require.Contains(t, out.String(), "cannot see parked events")
+	require.Contains(t, out.String(), "can't see parked events")
 }

@@ -1,6 +1,7 @@
 package operator_test
 
 import (
+	"html"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -28,8 +29,8 @@ func TestPauseOfANewHandlerReportsNoStop(t *testing.T) {
 
 	out := s.run(t, "pause", "label")
 
-	require.Regexp(t, "(?s)The pause is stored.*No handler was seen to stop", out)
-	require.NotContains(t, out, "has stopped")
+	require.Regexp(t, "(?s)The pause is stored.*Can't confirm that a handler has stopped", out)
+	require.NotContains(t, out, "The handler has stopped")
 }
 
 func TestLongPauseNeedsAPerson(t *testing.T) {
@@ -39,7 +40,7 @@ func TestLongPauseNeedsAPerson(t *testing.T) {
 
 	s.Exec(t, `update idempotency_claim set claimed_at = now() - interval '61 minutes' where event_id = 'pause@0'`)
 
-	require.Regexp(t, "(?s)^1 thing needs you.*Ask the person who paused it", s.run(t, "status"))
+	require.Regexp(t, "(?s)^1 thing needs you.*ask the person who paused it", s.run(t, "status"))
 }
 
 func TestResumeShowsWhoPaused(t *testing.T) {
@@ -55,12 +56,12 @@ func TestResumeShowsWhoPaused(t *testing.T) {
 
 	require.Regexp(t, `(?s)paused since .* ann ran pause .* ran forget-since .*Type yes`, out)
 	require.NotContains(t, out, "bob ran", "that was an earlier pause")
-	require.Contains(t, s.run(t, "resume", "billing"), "This handler is not paused")
+	require.Contains(t, s.run(t, "resume", "billing"), "This handler isn't paused")
 }
 
 func TestRetryDuringAPauseSaysThatItWaits(t *testing.T) {
 	t.Parallel()
-	const waits = "the retry waits until the pause ends"
+	const waits = "the retry won't start until you resume it"
 	s := newPausedSite(t)
 	s.stick(t, "placed", "no rate", "old")
 	require.NotContains(t, s.run(t, "retry", "billing", "placed"), waits)
@@ -73,7 +74,7 @@ func TestRetryDuringAPauseSaysThatItWaits(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, out, waits)
 	_, body := s.post(t, "?do=retry-all&of=billing", nil)
-	require.Contains(t, body, waits)
+	require.Contains(t, html.UnescapeString(body), waits)
 	require.NotContains(t, body, `data-refresh="2"`)
 	require.NotContains(t, s.run(t, "forget", label, "1"), waits)
 }

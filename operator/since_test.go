@@ -35,7 +35,7 @@ func TestSinceRefusesAnUncertainTime(t *testing.T) {
 		"Sun Mar  1 21:30:00 CST 2020", "Sun Mar  1 21:30:00 PST 2020", "2020-03-01 21:30:00 IST", "2020-03-01 21:30:00 GMT+1",
 		"2020-03-01 21:30:00 UTC +01", "2020-03-01 09:30:00 +0100 PM", "03/01/2020 21:30:00 UTC", "0001-01-01T00:00:00Z", "2999-03-01T21:30:00Z",
 	} {
-		s.refuses(t, "a past time with its zone, such as 2026-03-01T09:30:00.000Z", "forget", label, "--since", text)
+		s.refuses(t, "a time in the past with a time zone, such as 2026-03-01T09:30:00.000Z", "forget", label, "--since", text)
 	}
 	for _, text := range []string{"2020-03-01 21:30:00 UTC", "Sun Mar 1 14:30:00 2020 -0700"} {
 		s.refuses(t, "in quotes", append([]string{"forget", label, "--since"}, strings.Fields(text)...)...)

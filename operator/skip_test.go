@@ -48,7 +48,7 @@ func TestSkipSparesMessagesThatItDidNotName(t *testing.T) {
 		return operator.Run(await.Unhurried(t.Context()), s.Store, []string{"skip", "billing", "reused"}, person, io.Discard)
 	}
 
-	require.ErrorContains(t, skip("first"), "changed since you looked")
+	require.ErrorContains(t, skip("first"), "updated after you last viewed it")
 	code, _ := s.post(t, query, form)
 	require.Equal(t, http.StatusConflict, code)
 	require.Regexp(t, `(?s)2 parked messages.*discard-parked.*\+1 .*\+2 `, skip("second"))
@@ -108,7 +108,7 @@ func TestTwinThatIsParkedDuringTheWaitStays(t *testing.T) {
 		require.NoError(t, holder.Rollback(t.Context()))
 
 		if err := await.Receive(t, result); action == "skip" {
-			require.ErrorContains(t, err, "was parked or removed meanwhile")
+			require.ErrorContains(t, err, "has just been parked or removed")
 		} else {
 			require.NoError(t, err)
 		}
@@ -134,7 +134,7 @@ func TestSkipOfAParkedEventWaitsForItsRetry(t *testing.T) {
 
 	require.NoError(t, retry.Commit(t.Context()))
 
-	require.ErrorContains(t, await.Receive(t, result), "the handler committed first")
+	require.ErrorContains(t, await.Receive(t, result), "the handler finished processing the event before it could be skipped")
 }
 
 func TestNumberThatHasAnotherMessageIsNotDiscarded(t *testing.T) {
@@ -156,5 +156,5 @@ func TestSkipOfAnUnseenEventSaysWhatItDrops(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
 
-	require.Contains(t, s.run(t, "skip", "billing", "order/2"), "Every message with this event ID is dropped")
+	require.Contains(t, s.run(t, "skip", "billing", "order/2"), "Every message with this event ID will be dropped")
 }

@@ -16,7 +16,7 @@ import (
 func (s *site) takeBack(t *testing.T, out string) {
 	t.Helper()
 
-	match := regexp.MustCompile(`take it back with:\n  idempotency (.*)`).FindStringSubmatch(out)
+	match := regexp.MustCompile(`undo it with:\n  idempotency (.*)`).FindStringSubmatch(out)
 	require.NotNil(t, match, out)
 
 	s.run(t, shellWords(t, match[1])...)
@@ -31,7 +31,7 @@ func TestUnknownSubscriberIsAcceptedWithAWarning(t *testing.T) {
 	s.fail(t, "failed", "timeout")
 
 	for typed, similar := range map[string]string{
-		"create-label":      `mail/create-label" and "` + label,
+		"create-label":      `mail/create-label" or "` + label,
 		label + "\r":        label,
 		"eu." + label:       label,
 		"Shop.Create_Label": label,
@@ -44,7 +44,7 @@ func TestUnknownSubscriberIsAcceptedWithAWarning(t *testing.T) {
 		for _, id := range []string{"order/8", "order/9"} {
 			out := s.run(t, "skip", "--yes", typed, id)
 
-			require.Contains(t, out, `similar to "`+similar+`",`, typed)
+			require.Contains(t, out, `Did you mean "`+similar+`"?`, typed)
 			require.NotContains(t, out, "is skipped", typed)
 		}
 	}
@@ -64,9 +64,9 @@ func TestMistypedPauseCanBeTakenBack(t *testing.T) {
 
 	out := s.run(t, "pause", "--yes", label+"\r")
 
-	require.Contains(t, out, fmt.Sprintf("similar to %q", label))
-	require.NotRegexp(t, "has stopped|obey", out)
-	require.Contains(t, s.run(t, "status"), "No processed event is on record for this subscriber ID")
+	require.Contains(t, out, fmt.Sprintf("Did you mean %q?", label))
+	require.NotRegexp(t, "The handler has stopped|will stop the handler", out)
+	require.Contains(t, s.run(t, "status"), "No processed events were found for this subscriber ID")
 
 	s.takeBack(t, out)
 
@@ -112,12 +112,12 @@ func TestWebUIPromisesNothingForAnUnknownSubscriber(t *testing.T) {
 	s := newQuietSite(t)
 
 	for query, button := range map[string]string{"?do=pause&of=biling": "Resume", "?do=skip&of=biling&id=9": "Process again"} {
-		require.Contains(t, html.UnescapeString(s.get(t, query)), `similar to "billing"`)
+		require.Contains(t, html.UnescapeString(s.get(t, query)), `Did you mean "billing"?`)
 
 		_, body := s.post(t, query, s.look(t, query))
 
-		require.Contains(t, body, "take it back with "+button)
+		require.Contains(t, body, "undo it by choosing "+button)
 		require.Contains(t, body, ">"+button+"</a>")
-		require.NotRegexp(t, "is skipped|obey", body)
+		require.NotRegexp(t, "is skipped|will stop the handler", body)
 	}
 }

@@ -31,7 +31,7 @@ func TestStatusHasAllPages(t *testing.T) {
 	for _, page := range []struct{ query, next string }{{"", "?page=2"}, {"?page=2", "?page=3"}, {"?page=24", "?page=25"}, {"?page=25", ""}} {
 		code, body := request(t, http.MethodGet, s.URL+page.query, nil)
 		require.Equal(t, http.StatusOK, code)
-		require.Contains(t, body, "975 things need you")
+		require.Contains(t, body, "975 problems need attention")
 		for _, match := range item.FindAllStringSubmatch(body, -1) {
 			items[match[1]] = true
 		}
@@ -100,7 +100,7 @@ func TestStatusWithLockedTable(t *testing.T) {
 			w := httptest.NewRecorder()
 			operator.Handler(lockedStore(t), anybody).ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
 			require.Equal(t, http.StatusOK, w.Code)
-			for _, part := range []string{"At least 1 thing needs you", "payment.capture/O-1", missing} {
+			for _, part := range []string{"At least 1 problem needs attention", "payment.capture/O-1", missing} {
 				require.Contains(t, w.Body.String(), part)
 			}
 		})
@@ -122,11 +122,11 @@ func TestSearch(t *testing.T) {
 	for text, want := range map[string][]string{
 		"order/1":               {"shipping", "billing"},
 		"+order/1%0d%0a":        {"shipping", "billing"},
-		"payment.capture/O-1":   {"may have been executed", "amount"},
+		"payment.capture/O-1":   {"may or may not have been executed", "amount"},
 		"O-1":                   {"payment.capture/O-1"},
-		"order/%00":             {"Nothing matches this text"},
-		"payment.capture/%ff":   {"Nothing matches this text"},
-		"payment.capture/O-104": {"Nothing matches this text"},
+		"order/%00":             {"No matches were found"},
+		"payment.capture/%ff":   {"No matches were found"},
+		"payment.capture/O-104": {"No matches were found"},
 	} {
 		code, body := request(t, http.MethodGet, s.URL+"?event="+text, nil)
 		require.Equal(t, http.StatusOK, code)
@@ -137,6 +137,6 @@ func TestSearch(t *testing.T) {
 	for _, query := range []string{"?do=executed&of=%00&id=1", "?do=forget&of=1&id=%ff", "?do=discard&of=%ff&id=%00"} {
 		code, body := request(t, http.MethodGet, s.URL+query, nil)
 		require.Equal(t, http.StatusConflict, code)
-		require.Contains(t, body, "there is nothing to change")
+		require.Contains(t, body, "that item wasn&#39;t found")
 	}
 }

@@ -123,7 +123,7 @@ func TestCertificatesOfGolangMigrate(t *testing.T) {
 	_, err = parse("tls=false&x-tls-ca=missing.pem")
 	require.NoError(t, err)
 	for options, want := range map[string]string{
-		"x-tls-ca=missing.pem": "no such file", "x-tls-ca=go.mod": "has no certificate", "x-tls-ca=FILE&x-tls-cert=FILE": "both x-tls-cert and x-tls-key",
+		"x-tls-ca=missing.pem": "no such file", "x-tls-ca=go.mod": "contains no certificates", "x-tls-ca=FILE&x-tls-cert=FILE": "x-tls-cert and x-tls-key must both be",
 	} {
 		_, err = parse("tls=custom&" + options)
 		require.ErrorContains(t, err, want)
@@ -182,7 +182,7 @@ func TestInvalidAddresses(t *testing.T) {
 	} {
 		out, err := command.With("DATABASE_URL="+strings.Replace(address, "HOST", host, 1)).Run(t, "", "status")
 		require.Error(t, err, address)
-		require.Contains(t, out, "DATABASE_URL is not valid", address)
+		require.Contains(t, out, "DATABASE_URL is not a valid connection string", address)
 		require.NotContains(t, out, "secret", address)
 	}
 }
@@ -220,7 +220,7 @@ func TestInterruptedQuestion(t *testing.T) {
 
 	require.Error(t, cmd.Wait())
 	require.Equal(t, "signal: interrupt", cmd.ProcessState.String())
-	require.Contains(t, c.Succeeds(t, "", "event", "1"), "shipping skips redeliveries")
+	require.Contains(t, c.Succeeds(t, "", "event", "1"), "shipping will skip redeliveries")
 }
 
 // refusingAddress returns a port on which nobody listens. The test holds it as the client's end of a connection, so no server takes it.
@@ -240,7 +240,7 @@ func TestWriteMigrations(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "01_label.up.sql"), nil, 0o600))
 
 	require.Equal(t, "Wrote "+filepath.Join(dir, "02_idempotency.up.sql")+"\n", c.Succeeds(t, "", "write-migrations", "--outbox", "postgres", dir))
-	require.Equal(t, "The folder has all steps.\n", c.Succeeds(t, "", "write-migrations", "postgres", dir))
+	require.Equal(t, "The directory already has all the migration files.\n", c.Succeeds(t, "", "write-migrations", "postgres", dir))
 	c.Succeeds(t, "", "write-migrations", "postgres", dir, "--outbox", "--outbox=mail")
 
 	added, err := os.ReadFile(filepath.Join(dir, "03_idempotency.up.sql"))
@@ -268,7 +268,7 @@ func TestWriteMigrationsWithDelays(t *testing.T) {
 
 	command.Fails(t, "--delays needs an outbox", "write-migrations", "sqlite", dir, "--delays")
 	command.Fails(t, "[--delays]", "write-migrations", "sqlite", dir, "--outbox", "--delays=false")
-	command.Fails(t, `invalid name "Mail"`, "write-migrations", "sqlite", dir, "--outbox=Mail", "--delays")
+	command.Fails(t, `invalid outbox name "Mail"`, "write-migrations", "sqlite", dir, "--outbox=Mail", "--delays")
 }
 
 func TestWriteMigrationsSaysWhatIsLeftToDo(t *testing.T) {

@@ -20,18 +20,18 @@ func TestPageInBrowser(t *testing.T) {
 
 	// With the keyboard: past the title to the search.
 	b.open(s.URL)
-	require.Contains(t, b.text(), "2 things need you")
+	require.Contains(t, b.text(), "2 problems need attention")
 	b.press("Tab", "")
 	b.press("Tab", "")
 	b.call("Input.insertText", object{"text": "order/1"})
 	b.follow(func() { b.press("Enter", "\r") })
-	require.Contains(t, b.text(), "Redeliveries are skipped, because this subscriber processed the event 1 hour ago.")
+	require.Contains(t, b.text(), "Redeliveries will be skipped, because this handler processed the event 1 hour ago.")
 	b.eval("document.querySelector('summary').click()")
 	require.Contains(t, b.text(), "<b>label</b>\n  A4")
 
-	b.click("Discard the messages")
-	require.Contains(t, b.text(), "never published")
-	b.click("Discard the messages")
+	b.click("Discard messages")
+	require.Contains(t, b.text(), "deleted without being published")
+	b.click("Discard messages")
 	require.Contains(t, b.text(), "The messages were deleted.")
 	record, err := s.Store.Lookup(t.Context(), operatortest.Order)
 	require.NoError(t, err)
@@ -41,7 +41,7 @@ func TestPageInBrowser(t *testing.T) {
 	b.eval("document.querySelectorAll('section')[1].scrollIntoView()")
 	b.follow(func() { b.eval("void document.querySelectorAll('section')[1].querySelector('nav a').click()") })
 	require.Contains(t, b.text(), "For shipping")
-	b.click("Process it again")
+	b.click("Process again")
 	record, err = s.Store.Lookup(t.Context(), operatortest.Order)
 	require.NoError(t, err)
 	require.Nil(t, record)
@@ -50,22 +50,22 @@ func TestPageInBrowser(t *testing.T) {
 	b.click("Executed")
 	require.Contains(t, b.text(), `"amount": 12`)
 	b.eval(`void (document.querySelector('textarea').value = '{"charge":"ch_1"}')`)
-	b.click("It was executed")
-	require.Contains(t, b.text(), "The answer was saved.")
-	b.click("Replace the answer")
+	b.click("Mark as executed")
+	require.Contains(t, b.text(), "The response was saved.")
+	b.click("Replace response")
 	require.Contains(t, b.text(), `"charge": "ch_1"`)
 	b.eval(`void (document.querySelector('textarea').value = '{"id":"ch_1"}')`)
-	b.click("Replace the answer")
+	b.click("Replace response")
 	call, err := s.Store.LookupCall(t.Context(), operatortest.Payment)
 	require.NoError(t, err)
 	require.JSONEq(t, `{"id":"ch_1"}`, string(call.Answer))
 	b.open(s.URL)
-	require.Contains(t, b.text(), "No event is parked or has failed")
+	require.Contains(t, b.text(), "No failed or parked events")
 
 	s.Exec(t, `update idempotency_call set answer = null`)
 	b.open(s.URL)
 	b.click("Not executed")
-	b.click("It was not executed")
+	b.click("Mark as not executed")
 	call, err = s.Store.LookupCall(t.Context(), operatortest.Payment)
 	require.NoError(t, err)
 	require.Nil(t, call)
@@ -79,7 +79,7 @@ func TestPageInBrowser(t *testing.T) {
 		b.open(s.URL + "?event=" + url.QueryEscape(id))
 		require.Contains(t, b.text(), "hostile", "%q", id)
 		b.click("Process again")
-		b.click("Process it again")
+		b.click("Process again")
 		require.Nil(t, b.eval("window.isHacked"))
 		record, err := s.Store.Lookup(t.Context(), idempotency.Key{SubscriberID: "hostile", EventID: id})
 		require.NoError(t, err)
@@ -87,7 +87,7 @@ func TestPageInBrowser(t *testing.T) {
 	}
 	b.open(s.URL + "?event=%00%ff%E2%80%AE")
 	require.Contains(t, b.text(), `\u0000\xff\u202e`)
-	require.Contains(t, b.text(), "Nothing matches this text")
+	require.Contains(t, b.text(), "No matches were found")
 }
 
 func TestRetryInBrowser(t *testing.T) {
@@ -101,7 +101,7 @@ func TestRetryInBrowser(t *testing.T) {
 	s.IsFixed.Store(true)
 
 	b.open(site.URL)
-	require.Contains(t, b.text(), "4 things need you")
+	require.Contains(t, b.text(), "4 problems need attention")
 	b.click("2 events")
 	b.click("placed/1")
 	for _, part := range []string{operatortest.Hostile[0], "customer: Kari", "Ordering key\nO-1", "Attempts\n1", "paid/1", "no rate for O-1"} {
@@ -121,7 +121,7 @@ func TestRetryInBrowser(t *testing.T) {
 	b.click("Cancel")
 	s.IsFixed.Store(true)
 	b.eval("void [...document.querySelectorAll('button')].find(e => e.textContent == 'Retry all').click()")
-	b.wait("document.body.innerText.includes('The retry of 2 events has ended, and none failed')")
+	b.wait("document.body.innerText.includes('The retry of 2 events has finished with no failures')")
 }
 
 func TestRepairsInBrowser(t *testing.T) {
@@ -141,7 +141,7 @@ func TestRepairsInBrowser(t *testing.T) {
 	b.open(site.URL + "?event=placed/1")
 	b.click("Correct")
 	b.eval("const area = document.querySelector('textarea'); area.value = area.value.replace('none', '5003')")
-	b.click("Show the difference")
+	b.click("Preview changes")
 	requireText(hostile + "\n- zip: none\n+ zip: 5003")
 	b.eval("void document.querySelector('button.primary').click()")
 	b.wait("document.body.innerText.includes('The retry failed')")
@@ -153,7 +153,7 @@ func TestRepairsInBrowser(t *testing.T) {
 	b.open(site.URL + "?event=" + url.QueryEscape(hostile))
 	b.eval("document.querySelector('summary').click(); document.querySelector('[name=of]').value = 'ship'")
 	b.click("Skip")
-	requireText("has no effect in this handler")
+	requireText("This handler won't process the event")
 	b.click("Skip it")
 	requireText("ann skipped the event for ship")
 	s.Send(t, hostile, "O-2", "")
@@ -168,8 +168,8 @@ func TestRepairsInBrowser(t *testing.T) {
 	b.click(hostile)
 	requireText("payload " + hostile)
 	b.click("Discard")
-	requireText("You cannot undo this")
-	b.click("Discard it")
+	requireText("This can't be undone")
+	b.click("Discard message")
 	requireText("idempotency_outbox empty")
 }
 
@@ -182,13 +182,13 @@ func TestDelayedMessagesInBrowser(t *testing.T) {
 
 	site.Delay(t, 12, "now() + interval '150 minutes'")
 	b.open(site.URL)
-	require.Contains(t, b.text(), "No event is parked or has failed")
+	require.Contains(t, b.text(), "No failed or parked events")
 	require.Regexp(t, `idempotency_outbox_delayed 12 delayed messages\s+Next due: .* UTC, in 2 hours`, b.text())
 	require.Zero(t, b.eval(countHighlights))
 
 	site.Delay(t, 10_000, "now() - interval '1 hour'")
 	b.open(site.ReadOnlyURL)
-	require.Contains(t, b.text(), "1 thing needs you")
+	require.Contains(t, b.text(), "1 problem needs attention")
 	require.Regexp(t, `at least 10,000 delayed messages\s+Next due: .* UTC, overdue by 1 hour`, b.text())
 	require.EqualValues(t, 2, b.eval(countHighlights))
 }

@@ -38,7 +38,7 @@ func TestPauseInBrowser(t *testing.T) {
 	b.wait("scrollY > 0")
 	b.click("ship")
 	b.click("Pause")
-	b.click("Pause it")
+	b.click("Pause handler")
 	require.Contains(t, b.text(), "ship has been paused since")
 	awaitPause(1)
 	s.Queue(t, "O-2", "paid/2", "packed/2")
@@ -47,23 +47,23 @@ func TestPauseInBrowser(t *testing.T) {
 	b.click("placed/1")
 	require.Equal(t, "Paused handlers", b.eval("document.querySelector('h2').textContent"))
 	b.click("Retry")
-	require.Contains(t, b.text(), "the retry waits until the pause ends")
+	require.Contains(t, b.text(), "the retry won't start until you resume it")
 
 	b.open(site.ReadOnlyURL)
 	require.Contains(t, b.text(), "ship paused")
 	b.requireNoButtons()
 	b.click("ship")
-	require.Contains(t, b.text(), "ann set a pause")
+	require.Contains(t, b.text(), "ann paused processing")
 	b.requireNoButtons()
 
 	await.True(t, func() bool {
 		b.open(site.URL + "?changes=ship")
-		return strings.Contains(b.text(), "Its events wait, including the parked ones.")
+		return strings.Contains(b.text(), "None of its events, including parked ones, will be processed until it's resumed.")
 	})
 	b.click("Resume")
 	require.Regexp(t, `ann ran pause at [\d :-]+ UTC`, b.text())
 	require.Equal(t, []string{"placed/2"}, processed())
-	b.click("Resume it")
+	b.click("Resume handler")
 	require.NotContains(t, b.text(), "Paused handlers")
 	await.Value(t, 4, func() int { return len(processed()) })
 	require.Regexp(t, "placed/2 .*paid/2 .*packed/2", strings.Join(processed(), " "))
@@ -75,13 +75,13 @@ func TestPauseInBrowser(t *testing.T) {
 	require.Equal(t, "undefined", b.eval("typeof refresh"))
 	b.enter("ship")
 	b.enter("Pause")
-	b.enter("Pause it")
+	b.enter("Pause handler")
 	awaitPause(2)
 	s.Queue(t, "O-2", "sent/2")
 	b.enter("Refresh")
 	b.enter("Resume")
 	require.NotContains(t, processed(), "sent/2")
-	b.enter("Resume it")
+	b.enter("Resume handler")
 	await.Value(t, 5, func() int { return len(processed()) })
 }
 
@@ -93,14 +93,14 @@ func TestForgottenAndMistypedPausesInBrowser(t *testing.T) {
 		insert into idempotency_claim values ('shop.label', '1', now() - interval '9 days', 'orders'), ('(paused) shop.label', 'pause@0', now() - interval '8 days', '')`)
 
 	b.open(site.URL)
-	require.Regexp(t, "(?s)1 thing needs you.*Ask the person who paused it", b.text())
+	require.Regexp(t, "(?s)1 problem needs attention.*ask the person who paused it", b.text())
 	b.click("Resume")
 	require.Contains(t, b.text(), "The handler has been paused since", "the record of the change has expired")
 
 	b.open(site.URL + "?changes=label")
 	b.click("Pause")
-	require.Contains(t, b.text(), `similar to "shop.label"`)
-	b.click("Pause it")
+	require.Contains(t, b.text(), `Did you mean "shop.label"?`)
+	b.click("Pause handler")
 	require.Contains(t, b.text(), "it only affects a handler with exactly this subscriber ID")
 }
 
@@ -127,15 +127,15 @@ func TestDiscardOfAKeyInBrowser(t *testing.T) {
 	}
 
 	b.open(site.URL)
-	b.enter("Discard with 24 behind")
-	require.Contains(t, b.text(), "Discard this event and the 24 behind it?")
+	b.enter("Discard this and 24 more")
+	require.Contains(t, b.text(), "Discard this event and the 24 waiting behind it?")
 	require.Equal(t, "rgb(179, 38, 30)", b.eval("getComputedStyle(document.querySelector('main button')).backgroundColor"))
 	b.requireNoMarkup()
 	// The person has not seen these events.
 	s.Send(t, "late/1", operatortest.Hostile[1], "")
 	s.Send(t, "placed/2", "O-2", "")
-	b.enter("Discard them")
-	require.Contains(t, b.text(), "Discarded: 25 events")
+	b.enter("Discard events")
+	require.Contains(t, b.text(), "Discarded 25 events")
 	s.AwaitParked(t, "late/1", "placed/2")
 	require.ElementsMatch(t, flood, column(t, site, `select event_id from idempotency_claim where subscriber_id = 'ship'`))
 
@@ -178,23 +178,23 @@ func TestHostileSubscriberIDsInBrowser(t *testing.T) {
 	openHandler()
 	b.click("Pause")
 	b.requireNoMarkup()
-	b.click("Pause it")
+	b.click("Pause handler")
 	require.Equal(t, []string{"(paused) " + id}, pauses())
 	openHandler()
 	b.click("Resume")
 	b.requireNoMarkup()
-	b.click("Resume it")
+	b.click("Resume handler")
 	require.Empty(t, pauses())
 
 	b.open(site.URL + "?changes=" + url.QueryEscape(id))
-	require.Regexp(t, "(?s)ann ended the pause.*ann set a pause", b.text())
+	require.Regexp(t, "(?s)ann resumed processing.*ann paused processing", b.text())
 	b.requireNoMarkup()
 
 	// No database can store this ID.
 	b.open(site.URL + "?changes=%00%ff")
-	require.NotContains(t, b.text(), "could not be read")
+	require.NotContains(t, b.text(), "couldn't be read")
 	b.click("Pause")
-	require.Contains(t, b.text(), "That is not possible.")
+	require.Contains(t, b.text(), "This change can't be made.")
 	require.Empty(t, pauses())
 }
 

@@ -58,13 +58,13 @@ func TestRefreshInBrowser(t *testing.T) {
 		s.Exec(t, fmt.Sprintf(`insert into idempotency_claim values ('round-%d', '1', now(), 'orders')`, rounds))
 		after()
 		b.waitText(fmt.Sprint("round-", rounds))
-		require.NotContains(t, b.eval("document.body.innerText"), "This page is from")
+		require.NotContains(t, b.eval("document.body.innerText"), "Last updated at")
 	}
 	s.Exec(t, `insert into idempotency_claim select 'label', i, now() - i * interval '20 seconds', 'orders' from generate_series(100, 400) i`)
 	b.call("Emulation.setDeviceMetricsOverride", object{"width": 375, "height": 600, "deviceScaleFactor": 1, "mobile": true})
 	b.stopClock()
 	b.open(server.URL)
-	require.Contains(t, b.text(), "Handlers that were busy and went quiet")
+	require.Contains(t, b.text(), "Busy handlers that went quiet")
 
 	b.eval("scrollTo(0, 400)")
 	requireRefresh(b.age)
@@ -78,7 +78,7 @@ func TestRefreshInBrowser(t *testing.T) {
 	} {
 		b.eval("requests = 0; " + use.begin)
 		b.age()
-		b.waitText("It does not refresh while you type")
+		b.waitText("The page won't refresh while you're typing")
 		require.Zero(t, b.eval("requests"), use.begin)
 		requireRefresh(func() { b.eval(use.end) })
 	}
@@ -109,15 +109,15 @@ func TestRefreshInBrowser(t *testing.T) {
 	} {
 		trouble.Store(&answer)
 		b.age()
-		b.waitText("The service cannot be reached")
-		require.Contains(t, b.text(), "2 things need you")
+		b.waitText("The service can't be reached")
+		require.Contains(t, b.text(), "2 problems need attention")
 		trouble.Store(nil)
 		requireRefresh(b.age)
 	}
 
 	// The person begins to type while the answer is on its way.
 	b.eval("document.querySelector('main').id = 'old'; clock += 60000; document.dispatchEvent(new Event('visibilitychange')); document.querySelector('input').focus()")
-	b.waitText("It does not refresh while you type")
+	b.waitText("The page won't refresh while you're typing")
 	require.Equal(t, "old", b.eval("document.querySelector('main').id"))
 }
 
@@ -133,12 +133,12 @@ func TestAwaitedRetryLetsAPersonType(t *testing.T) {
 	b.stopClock()
 	b.open(s.URL)
 	b.click("Retry")
-	require.Contains(t, b.text(), "has not ended yet")
+	require.Contains(t, b.text(), "hasn't finished yet")
 	require.Nil(t, b.eval("document.querySelector('meta[http-equiv]')"))
 
 	b.eval("document.querySelector('summary').click()")
 	b.age()
-	b.waitText("It does not refresh while you type")
+	b.waitText("The page won't refresh while you're typing")
 	b.eval("document.querySelector('input').focus(); document.querySelector('summary').click()")
 	b.call("Input.insertText", object{"text": "typed"})
 	s.Exec(t, `delete from idempotency_parked`)

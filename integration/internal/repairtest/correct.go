@@ -81,14 +81,14 @@ func correctionOnThePage(t *testing.T, d dbtest.Driver) {
 		require.Contains(t, text, strings.ReplaceAll(payload, "\r", "")+"</textarea>", "the form keeps the text")
 	}
 
-	post(strings.Replace(edited, ",", "", 1), http.StatusUnprocessableEntity, "correct line 3")
-	post(`"`+strings.Repeat("x", 1<<20)+`"`, http.StatusUnprocessableEntity, "above the limit of 1 MiB")
+	post(strings.Replace(edited, ",", "", 1), http.StatusUnprocessableEntity, "fix line 3")
+	post(`"`+strings.Repeat("x", 1<<20)+`"`, http.StatusUnprocessableEntity, "larger than the limit of 1 MiB")
 	post(`{"zip":"first thought"}`, http.StatusOK, `-   "zip": "bad"`)
 	post(edited, http.StatusOK, `+   "zip": "5003"`)
 	require.NoError(t, s.correct("label", "1", `{"zip":"of a colleague"}`))
-	post(edited, http.StatusUnprocessableEntity, "it has changed since you looked")
+	post(edited, http.StatusUnprocessableEntity, "the data was updated after you last viewed it")
 	s.Exec(t, "update idempotency_parked set held_until = due_at * 2")
-	post(edited, http.StatusUnprocessableEntity, "a retry of the event is running")
+	post(edited, http.StatusUnprocessableEntity, "the event is being retried right now")
 	s.Exec(t, "update idempotency_parked set held_until = 0")
 	code, _ := s.page(query, formOf(text, edited))
 
@@ -108,11 +108,11 @@ func correctionsThatAreRefused(t *testing.T, d dbtest.Driver) {
 	s.send("reused", "second")
 	s.send("placed", `"bad"`)
 
-	for payload, want := range map[string]string{"": "is empty", `"bad"`: "is the same", "{": "is JSON, but", strings.Repeat("1", 16<<20+1): "limit of 16 MiB"} {
+	for payload, want := range map[string]string{"": "is empty", `"bad"`: "is the same", "{": "is no longer valid JSON", strings.Repeat("1", 16<<20+1): "limit of 16 MiB"} {
 		require.ErrorContains(t, s.correct("label", "placed", payload), want)
 	}
-	require.ErrorContains(t, s.correct("label", "reused", "third"), "was processed, skipped or discarded before")
-	require.ErrorContains(t, s.correct("count", "placed", "1"), "nothing to change")
+	require.ErrorContains(t, s.correct("label", "reused", "third"), "has already been processed, skipped or discarded")
+	require.ErrorContains(t, s.correct("count", "placed", "1"), "no match was found")
 	stale := parked.Correction{Name: "label", ID: s.parked("label")[1].ID, Payload: []byte("1"), Replaces: []byte("2")}
 	require.ErrorIs(t, parked.Store(s).ParkingTable().Correct(t.Context(), stale), parked.ErrChanged)
 
@@ -120,7 +120,7 @@ func correctionsThatAreRefused(t *testing.T, d dbtest.Driver) {
 	tx, _, err := s.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "label", EventID: "behind"}})
 	require.NoError(t, err)
 	require.NoError(t, tx.Commit(t.Context(), nil))
-	require.ErrorContains(t, s.correct("label", "behind", "2"), "was processed, skipped or discarded before")
+	require.ErrorContains(t, s.correct("label", "behind", "2"), "has already been processed, skipped or discarded")
 
 	require.Zero(t, dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_change"))
 	require.NotContains(t, s.run("event", "placed"), "corrected")
@@ -143,7 +143,7 @@ func correctionUnderAReplayHorizon(t *testing.T, d dbtest.Driver) {
 
 	s.awaitSeen("label", "good today", "paid today")
 	s.send("old", "long ago")
-	require.ErrorContains(t, s.correct("label", "old", "today"), "the replay horizon has refused")
+	require.ErrorContains(t, s.correct("label", "old", "today"), "rejected as older than the replay horizon")
 }
 
 func correctionGivesAnID(t *testing.T, d dbtest.Driver) {
@@ -166,7 +166,7 @@ func correctionAfterADiscard(t *testing.T, d dbtest.Driver) {
 	s.send("placed", "bad")
 	s.run("discard-parked", "label", "placed")
 	s.send("placed", "good")
-	s.requireShown("placed", "An event with this event ID was discarded", "Never send a correction with a new event ID")
+	s.requireShown("placed", "An earlier event with the same ID was discarded", "Never send a correction with a new event ID")
 
 	s.run("discard-parked", "label", "placed")
 	s.run("forget", "label", "placed")

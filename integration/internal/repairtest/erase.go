@@ -71,7 +71,7 @@ func erasure(t *testing.T, d dbtest.Driver) {
 
 	dbtest.ExecuteAll(t, s.Pool, ids...)
 	requireOneRow("call", "change where action = 'skip'")
-	require.Contains(t, s.run("event", "kari"), "Nothing matches")
+	require.Contains(t, s.run("event", "kari"), "No matches were found")
 }
 
 // erasingStatements reads the manual, and changes its statements as its text says.

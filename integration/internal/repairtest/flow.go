@@ -75,7 +75,7 @@ func quietHandlers(t *testing.T, d dbtest.Driver) {
 	want := []string{"deployed", "outage", "stalled"}
 
 	require.Equal(t, want, s.quiet())
-	s.requireShown("", "22 hours ago", "the broker cannot be reached", "The last event was processed")
+	s.requireShown("", "22 hours ago", "look for broker errors in its log", "The last event was processed")
 	require.Regexp(t, `(?s)^Nothing here needs you\n.*outage was busy and went quiet 22 hours ago`, s.run("status"))
 	_, page := s.page("", nil)
 	require.Contains(t, page, "<h1>3 handlers went quiet</h1>")

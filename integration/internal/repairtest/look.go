@@ -22,9 +22,9 @@ func searchForAPart(t *testing.T, d dbtest.Driver) {
 	s.openCall("O-104")
 	s.Exec(t, "delete from idempotency_claim where subscriber_id = 'label' and event_id = 'paid/O-104'")
 
-	s.requireShown("O-104", "placed/O-104", "paid/O-104", "capture/O-104", "invalid zip", "looked at all processed events")
-	s.requireShown("O-2", "Nothing matches", "looked at all processed events")
-	s.requireShown("paid/O-104", "have no claim for the event", "label")
+	s.requireShown("O-104", "placed/O-104", "paid/O-104", "capture/O-104", "invalid zip", "covered all stored processed events")
+	s.requireShown("O-2", "No matches were found", "covered all stored processed events")
+	s.requireShown("paid/O-104", "have no claim for this event", "label")
 	require.NotContains(t, s.run("event", "placed/O-104"), "have no claim")
 }
 
@@ -43,7 +43,9 @@ func blockedOutbox(t *testing.T, d dbtest.Driver) {
 		earlier = "datetime(created_at, '-2 hours')"
 	}
 	s.Exec(t, "update idempotency_outbox set created_at = "+earlier)
-	s.requireShown("", "1 thing needs you", "2 hours ago", "large", "labels")
+	page, out := s.requireShown("", "2 hours ago", "large", "labels")
+	require.Contains(t, page, "1 problem needs attention")
+	require.Contains(t, out, "1 thing needs you")
 	s.requireShown("1", "not being published")
 	// Each overview would otherwise spend two seconds watching the old messages.
 	s.Exec(t, "update idempotency_outbox set created_at = '2100-01-01 00:00:00'")
@@ -56,7 +58,7 @@ func blockedOutbox(t *testing.T, d dbtest.Driver) {
 
 	s.requireShown("large", "ann discarded the message from the outbox", "for topic labels")
 	for _, wrong := range [][2]string{{"idempotency_outbox", large}, {"idempotency_outbox", "0"}, {"idempotency_outbox", ""}, {"seen", first()}} {
-		require.ErrorContains(t, dbtest.ErrorOf(s.try("", "discard-outbox", "--yes", wrong[0], wrong[1])), "nothing to change")
+		require.ErrorContains(t, dbtest.ErrorOf(s.try("", "discard-outbox", "--yes", wrong[0], wrong[1])), "no match was found")
 	}
 	require.Contains(t, s.run("discard-outbox", "idempotency_outbox", first()), "small")
 	require.Regexp(t, "(?s)Nothing here needs you.*idempotency_outbox +0 messages", s.run("status"))

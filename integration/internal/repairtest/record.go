@@ -42,15 +42,15 @@ func eachChangeIsRecorded(t *testing.T, d dbtest.Driver) {
 
 	for _, step := range []struct{ query, events, want string }{
 		{"retry&of=label&id=1", "parked/1", "ann retried the event for label"},
-		{"retry-group" + group, "parked/1 parked/3", "ann retried the event with its group"},
-		{"retry-all&of=label", "parked/1 parked/3", "ann retried the event with all others"},
+		{"retry-group" + group, "parked/1 parked/3", "ann retried the event as part of a group"},
+		{"retry-all&of=label", "parked/1 parked/3", "ann retried the event along with all other parked events"},
 		{"discard-parked&of=label&id=1", "parked/1", "ann discarded the event for label"},
-		{"discard-group" + group, "parked/2 parked/3", "ann discarded the event with its group"},
+		{"discard-group" + group, "parked/2 parked/3", "ann discarded the event as part of a group"},
 		{"discard&of=shipping&id=processed", "processed", "ann discarded the unpublished messages for shipping"},
-		{"forget&of=shipping&id=processed", "processed", "ann chose to process the event again"},
-		{"dismiss&of=label&id=failed/1", "failed/1", "ann took the event off the list"},
-		{"dismiss-group" + group, "failed/2 failed/3", "ann took the event off the list with its group"},
-		{"executed&of=capture&id=O-1", "capture/O-1", "ann entered the answer"},
+		{"forget&of=shipping&id=processed", "processed", "ann deleted the event's claim"},
+		{"dismiss&of=label&id=failed/1", "failed/1", "ann dismissed the failed event"},
+		{"dismiss-group" + group, "failed/2 failed/3", "ann dismissed the failed event as part of a group"},
+		{"executed&of=capture&id=O-1", "capture/O-1", "ann entered the call's response"},
 		{"not-executed&of=capture&id=O-2", "capture/O-2", "ann marked the call as not executed"},
 	} {
 		s.confirm("do=" + step.query)
@@ -114,7 +114,7 @@ func recordWithoutItsGrant(t *testing.T, d dbtest.Driver) {
 	s.requireRecordInLog()
 	// MySQL hides the table from such a user.
 	if d.Is("PostgreSQL") {
-		s.requireShown("", "This page is incomplete", "may not read an outbox")
+		s.requireShown("", "This page is incomplete", "can't read one of the outboxes")
 	}
 }
 
@@ -127,7 +127,7 @@ func (s *service) requireRecordInLog() {
 	s.confirm("do=skip&of=label&id=deadly")
 
 	for _, id := range []string{"parked/1", "parked/2"} {
-		s.requireShown(id, "somebody discarded the event")
+		s.requireShown(id, "someone discarded the event")
 		require.Len(s.t, s.log.With("user=ann", "action=discard-group", "event_id="+id, position), 1)
 	}
 	require.Len(s.t, s.log.With("only in this log"), 4)

@@ -47,9 +47,9 @@ func pauseHoldsParkedEvents(t *testing.T, d dbtest.Driver) {
 	awaitAll("batch")
 	require.Len(t, s.parked("label"), 2)
 	require.False(t, s.parked("label")[0].IsRunning)
-	s.requireShown("", "has been paused since", "Its events wait")
+	s.requireShown("", "has been paused since", "None of its events, including parked ones, will be processed")
 	s.requireShown("2", "has been paused since")
-	require.NotRegexp(t, `\(paus|No running subscriber`, s.run("status"))
+	require.NotRegexp(t, `\(paus|no instance is running that handler`, s.run("status"))
 	require.NotContains(t, s.run("event", "pause"), "(paus")
 
 	_, question := s.page("do=resume&of=label", nil)
@@ -143,11 +143,11 @@ func forgetSince(t *testing.T, d dbtest.Driver) {
 
 	out, err := s.try("no\n", "forget", "label", since)
 	require.ErrorContains(t, err, "nothing was changed")
-	require.Regexp(t, `(?s)3 events since 2001-06-01 12:00:00 UTC.*1 event will not run again.*unpublished.*process 2 events again\?`, out)
+	require.Regexp(t, `(?s)3 events since 2001-06-01 12:00:00 UTC.*1 event won't be processed again.*unpublished.*process 2 events again\?`, out)
 	require.True(t, s.hasClaim("label", "at"))
 	out, err = s.try("yes\n", "forget", "label", since)
-	require.ErrorContains(t, err, "not yet published keep 1 claim; if you have undone those events")
-	require.ErrorContains(t, err, "deletes their messages")
+	require.ErrorContains(t, err, "kept 1 claim for events whose returned messages haven't been published yet. If you've undone those events")
+	require.ErrorContains(t, err, "deletes the event's messages")
 	require.Contains(t, out, "Deleted: 2 claims.")
 
 	for id, want := range map[string]bool{"before": true, "at": false, "later": false, "unpublished": true, "discarded": true, "skipped": true} {
@@ -155,8 +155,8 @@ func forgetSince(t *testing.T, d dbtest.Driver) {
 	}
 	require.True(t, s.hasClaim("count", "later"))
 	require.Regexp(t, `forget-since +- +since 2001-06-01T12:00:00Z`, s.run("changes", "label"))
-	require.Contains(t, s.run("forget", "label", "before"), "runs after those that have come since")
-	require.Contains(t, s.run("forget", "--yes", "label", "unpublished"), "after the events that have come since")
+	require.Contains(t, s.run("forget", "label", "before"), "The event will run out of order")
+	require.Contains(t, s.run("forget", "--yes", "label", "unpublished"), "after any newer events")
 }
 
 func forgetSinceRefusesWhileEventsCanRun(t *testing.T, d dbtest.Driver) {
@@ -170,27 +170,27 @@ func forgetSinceRefusesWhileEventsCanRun(t *testing.T, d dbtest.Driver) {
 		require.True(t, s.hasClaim("label", "old"))
 	}
 
-	requireRefusal("is not paused", since)
+	requireRefusal("isn't paused", since)
 	s.pauseAt(soon)
-	requireRefusal("has not stopped yet", since)
+	requireRefusal("may still be finishing the events", since)
 	s.run("resume", "label")
 	s.pauseAt("2002-01-01T00:00:00.000")
-	for id, want := range map[string]string{"(pausing) label": "has not stopped yet", "label": "may go on regardless"} {
+	for id, want := range map[string]string{"(pausing) label": "may still be finishing the events", "label": "may be ignoring the pause"} {
 		s.insertClaim(id, "recent", "orders", soon)
 		requireRefusal(want, since)
 		s.Exec(t, "delete from idempotency_claim where event_id = 'recent'")
 	}
 	for _, text := range []string{"2001-06-01T12:00:00", "yesterday", soon + "Z"} {
-		requireRefusal("a past time with its zone", "--since", text)
+		requireRefusal("a time in the past with a time zone", "--since", text)
 	}
-	requireRefusal("without an event ID", "old", since)
+	requireRefusal("can't be combined with an event ID", "old", since)
 	s.park("parked", "bad")
 	requireRefusal("has parked events", since)
 	s.run("discard-parked", "label", "parked")
 
 	// Somebody resumes the handler while the question is open.
 	answer := onRead{strings.NewReader("yes\n"), func() { s.run("resume", "label") }}
-	require.ErrorContains(t, operator.Run(t.Context(), s.view, []string{"forget", "label", since}, answer, t.Output()), "is not paused")
+	require.ErrorContains(t, operator.Run(t.Context(), s.view, []string{"forget", "label", since}, answer, t.Output()), "is no longer paused")
 	require.True(t, s.hasClaim("label", "old"))
 }
 
@@ -232,7 +232,7 @@ func forgetSinceCanBeRepeated(t *testing.T, d dbtest.Driver) {
 		interrupt()
 	}
 
-	require.ErrorContains(t, await.Receive(t, ended), "undo any newer ones before you repeat the command")
+	require.ErrorContains(t, await.Receive(t, ended), "undo any newer ones too before you run this command again")
 	require.NoError(t, lock.Rollback())
 	s.run("forget", "label", since)
 
@@ -266,13 +266,13 @@ func discardKey(t *testing.T, d dbtest.Driver) {
 	ofFlood := token("flood/0")
 	out, err := s.try("no\n", "discard-key", "label", "flood/0")
 	require.Error(t, err)
-	require.Contains(t, out, "Discard this event and the 201 behind it?")
+	require.Contains(t, out, "Discard this event and the 201 waiting behind it?")
 	_, err = s.try("", "discard-key", "--yes", "--token", token("other/0"), "label", "flood/0")
-	require.ErrorContains(t, err, "the token is not from")
+	require.ErrorContains(t, err, "this token is for a different group or ordering key")
 	require.ErrorContains(t, dbtest.ErrorOf(s.try("", "discard-key", "--yes", "--token=", "label", "flood/0")), "the token is empty")
 	s.parkBehind("flood", 202, 203)
 
-	require.Contains(t, s.run("discard-key", "--yes", "--token", ofFlood, "label", "flood/0"), "Discarded: 202 events.")
+	require.Contains(t, s.run("discard-key", "--yes", "--token", ofFlood, "label", "flood/0"), "Discarded 202 events.")
 	_, question := s.page("do=discard-key&of=label&id=2", nil)
 	s.parkBehind("other", 3, 4)
 	code, _ := s.page("do=discard-key&of=label&id=2", formOf(question, ""))
@@ -288,5 +288,5 @@ func discardKey(t *testing.T, d dbtest.Driver) {
 	require.Regexp(t, `discard-key +flood/17 +`+position, s.run("changes", "label"))
 	_, page := s.page("changes=label", nil)
 	require.Regexp(t, `(?s)other/2.*ann discarded the event.*offset 2\).*page=2`, page)
-	require.ErrorContains(t, dbtest.ErrorOf(s.try("", "changes", "labell")), "unknown in this database")
+	require.ErrorContains(t, dbtest.ErrorOf(s.try("", "changes", "labell")), "wasn't found in this database")
 }

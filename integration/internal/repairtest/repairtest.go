@@ -199,16 +199,18 @@ func formOf(page, answer string) url.Values {
 }
 
 // requireShown checks that the page and the command both show texts, for an event or else in the overview.
-func (s *service) requireShown(event string, texts ...string) {
+// It returns both, for the texts in which they differ.
+func (s *service) requireShown(event string, texts ...string) (page, out string) {
 	s.t.Helper()
 	query, args := "", []string{"status"}
 	if event != "" {
 		query, args = "event="+url.QueryEscape(event), []string{"event", event}
 	}
-	_, page := s.page(query, nil)
-	out := s.run(args...)
+	_, page = s.page(query, nil)
+	out = s.run(args...)
 	for _, text := range texts {
 		require.Contains(s.t, page, text)
 		require.Contains(s.t, out, text)
 	}
+	return page, out
 }

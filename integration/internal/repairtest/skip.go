@@ -22,22 +22,22 @@ func skip(t *testing.T, d dbtest.Driver) {
 	s.send("deadly", "deadly")
 	s.send("next", "next")
 
-	require.Contains(t, out, "has no effect in this handler, unless you choose Process again")
-	require.Contains(t, out, "has processed no event so far")
+	require.Regexp(t, "This handler won't process the event.*To process the event later, choose Process again", out)
+	require.Contains(t, out, "no events have been processed under this subscriber ID")
 	s.awaitSeen("label", "next")
 	s.awaitSeen("batch", "next")
-	s.requireShown("deadly", "somebody skipped the event", "ann skipped the event for batch")
+	s.requireShown("deadly", "someone skipped the event", "ann skipped the event for batch")
 	require.ErrorContains(t, dbtest.ErrorOf(s.try("", "skip", "--yes", "count", "deadly")), "the handler processed the event")
-	require.ErrorContains(t, dbtest.ErrorOf(s.try("", "skip", "--yes", "count", "")), "it is empty")
+	require.ErrorContains(t, dbtest.ErrorOf(s.try("", "skip", "--yes", "count", "")), "the value is empty")
 
 	s.run("forget", "label", "deadly")
 	s.send("deadly", "deadly")
 	s.awaitSeen("label", "next", "deadly")
 	s.awaitSeen("count", "deadly", "next")
 
-	require.Contains(t, s.run("skip", "label", "dead"), "Check that it is the whole ID")
+	require.Contains(t, s.run("skip", "label", "dead"), "Make sure that you copied the full ID")
 	s.park("parked", "")
-	require.Contains(t, s.run("skip", "label", "parked"), "A skip deletes its message")
+	require.Contains(t, s.run("skip", "label", "parked"), "skipping it will delete its message")
 	require.Empty(t, s.parked("label"))
 	s.requireShown("parked", "skipped the event for label")
 }
@@ -49,8 +49,8 @@ func skipWithASimilarID(t *testing.T, d dbtest.Driver) {
 
 	// Some collations ignore case and trailing spaces, which would make these skips hit the real handler.
 	for _, typed := range []string{"label ", "Label"} {
-		require.Contains(t, s.run("skip", "--yes", typed, "second"), `similar to "label",`)
-		require.Contains(t, s.run("skip", "--yes", typed, "first"), `similar to "label",`)
+		require.Contains(t, s.run("skip", "--yes", typed, "second"), `Did you mean "label"?`)
+		require.Contains(t, s.run("skip", "--yes", typed, "first"), `Did you mean "label"?`)
 		s.run("forget", typed, "first")
 	}
 
@@ -80,10 +80,10 @@ func skipOfAHeldEvent(t *testing.T, d dbtest.Driver) {
 				require.NoError(t, await.Receive(t, result))
 			case "commit":
 				require.NoError(t, handler.Commit(ctx, nil))
-				require.ErrorContains(t, await.Receive(t, result), "the handler committed first")
+				require.ErrorContains(t, await.Receive(t, result), "the handler finished processing the event before it could be skipped")
 			default:
 				giveUp()
-				require.ErrorContains(t, await.Receive(t, result), "a handler still holds the event")
+				require.ErrorContains(t, await.Receive(t, result), "a running handler still has this event locked")
 				require.NoError(t, handler.Rollback(t.Context()))
 			}
 

@@ -76,7 +76,7 @@ func TestDiffIsBounded(t *testing.T) { //nolint:paralleltest // Other tests woul
 	for name, test := range map[string]struct{ payload, last string }{
 		"one long line": {`"` + strings.Repeat("x", size) + `1"`, `2"`},
 		"short lines":   {strings.Repeat("\n", size) + "1", "2"},
-		"all changed":   {"[" + strings.Repeat("1,", size/2) + "1]", "Only the first 300 lines of the difference are shown."},
+		"all changed":   {"[" + strings.Repeat("1,", size/2) + "1]", "Only the first 300 lines of the diff are shown."},
 		"deep nesting":  {"[" + strings.Repeat(nested, size/len(nested)) + "1]", "]"},
 		"binary":        {"1" + strings.Repeat("\xff", size), "left out)"},
 	} {
