@@ -100,7 +100,7 @@ func TestRenamedFileThatFailsIsLogged(t *testing.T) {
 
 	require.NoError(t, sqlstore.WriteMigrations(dir, sqlstore.PostgreSQL(), sqlstore.WithLogger(logger)))
 
-	require.Regexp(t, `2_index.up.sql.*delete each "concurrently"`, fmt.Sprint(logger.Captured()))
+	require.Regexp(t, `2_index.up.sql.*remove every "concurrently"`, fmt.Sprint(logger.Captured()))
 }
 
 func (c tool) testUpDownUp(t *testing.T, d database, want []string) {

@@ -65,7 +65,7 @@ func testPauseTakesOneInterval(t *testing.T, d dbtest.Driver) {
 			require.NoError(t, dbtest.ErrorOf(second.Forget(t.Context(), key)))
 		}
 		<-time.After(limits.PauseInterval + time.Millisecond)
-		require.Len(t, s.log.With("the handler is resumed"), i*len(keys))
+		require.Len(t, s.log.With("the handler has resumed"), i*len(keys))
 	}
 
 	statements, connections := second.watch(5 * limits.PauseInterval)
@@ -105,7 +105,7 @@ func testOutageResumesNoHandler(t *testing.T, d dbtest.Driver) {
 	}, pause.Prefix)
 	require.Zero(t, db.countClaims("event_id = '1'"))
 	require.Equal(t, running-1, db.countClaims("event_id = '2'"))
-	require.Len(t, s.log.With("cannot read whether the handler is paused", errOutage.Error()), 1)
+	require.Len(t, s.log.With("can't check whether the handler is paused", errOutage.Error()), 1)
 
 	db.losesRows.Store(true)
 	<-time.After(rounds * limits.PauseInterval)
@@ -114,7 +114,7 @@ func testOutageResumesNoHandler(t *testing.T, d dbtest.Driver) {
 	db.slowDown(time.Hour, pause.Prefix)
 	<-time.After(rounds * limits.CleanupTimeout)
 	db.slowDown(0)
-	require.Empty(t, s.log.With("the handler is resumed"))
+	require.Empty(t, s.log.With("the handler has resumed"))
 
 	require.NoError(t, dbtest.ErrorOf(db.Forget(t.Context(), key)))
 	<-time.After(2 * limits.CleanupTimeout)
@@ -225,7 +225,7 @@ func testSlowPollStillSeesAPause(t *testing.T, d dbtest.Driver) {
 	db.slowDown(3*limits.StallTimeout, pause.Prefix)
 	_, connections := db.watch(limits.PauseGrace)
 
-	require.Len(t, s.log.With("the handler is paused;"), 1)
+	require.Len(t, s.log.With("the handler is paused; to resume it"), 1)
 	require.Equal(t, 1, connections)
 }
 

@@ -68,7 +68,7 @@ func testCommitsWithTheClaim(t *testing.T, d dbtest.Driver) {
 
 	s.run(t, "forget", "ship", "1")
 	s.send(t, "1")
-	require.Contains(t, s.run(t, "event", "1"), "ship skips redeliveries, because it processed the event")
+	require.Contains(t, s.run(t, "event", "1"), "ship will skip redeliveries, because it processed the event")
 }
 
 func testFollowsTheLastParkedRetry(t *testing.T, d dbtest.Driver) {
@@ -164,7 +164,7 @@ func testEarlierCallLeavesStuck(t *testing.T, d dbtest.Driver) {
 
 	s.awaitRows(t, 1, "idempotency_parked where state = 'stuck'")
 	s.awaitEffects(t, map[string]int{"failed": 1, "OrderFailed": 1})
-	s.log.Await(t, "not running the event's OnFinalFailure callback", "capture/1", "this retry didn't reach it")
+	s.log.Await(t, "not running the event's OnFinalFailure callback", "capture/1", "the current retry didn't get that far")
 }
 
 func testSwallowedErrorIsNotFinal(t *testing.T, d dbtest.Driver) {
@@ -208,7 +208,7 @@ func testQueryTimeoutLeavesStuck(t *testing.T, d dbtest.Driver) {
 
 	s.awaitRows(t, 1, "idempotency_parked where state = 'stuck'")
 	s.awaitEffects(t, map[string]int{})
-	s.log.Await(t, "not running the event's OnFinalFailure callback", "an outage may have caused the failure")
+	s.log.Await(t, "not running the event's OnFinalFailure callback", "the failure may have been caused by an outage")
 }
 
 // This callback runs no statement, which is no reason for a warning either.
@@ -222,6 +222,6 @@ func testNeedsNoAuditLog(t *testing.T, d dbtest.Driver) {
 	require.NoError(t, deliver("1"))
 
 	s.awaitRows(t, 1, "idempotency_claim")
-	require.Empty(t, s.log.With("its error was not saved"))
+	require.Empty(t, s.log.With("can't save an event's error"))
 	require.Empty(t, s.log.With("retry committed without a statement"))
 }

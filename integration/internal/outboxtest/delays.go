@@ -141,7 +141,7 @@ func testDelayMayLastForCenturies(t *testing.T, d dbtest.Driver) {
 	err := publisher.Publish("labels", delayed(t.Context(), "too late", delay.Until(latest.Add(time.Second))))
 	require.NoError(t, publisher.Shutdown())
 
-	require.ErrorContains(t, err, "no later than the year 9998")
+	require.ErrorContains(t, err, "the year must be 9998 or earlier")
 	require.Empty(t, broker.Messages)
 	const query = "select count(*) from idempotency_outbox_delayed where due_at > '9998-12-30'"
 	require.Equal(t, 1, dbtest.SelectInt(t, db, query))

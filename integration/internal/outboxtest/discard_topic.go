@@ -124,7 +124,7 @@ func (s *topicService) discard(t *testing.T, want int, flags ...string) string {
 	t.Helper()
 	out, err := s.tryDiscard(t.Context(), flags...)
 	require.NoError(t, err)
-	require.Contains(t, out, fmt.Sprintf("Discarded: %d message", want))
+	require.Contains(t, out, fmt.Sprintf("Discarded %d message", want))
 	return out
 }
 
@@ -244,7 +244,7 @@ func testSavesWhatItDeletes(t *testing.T, s *topicService) {
 
 	out := s.discard(t, 3, "--save", path)
 
-	require.Contains(t, out, "Kept: 3 messages")
+	require.Contains(t, out, "Kept 3 messages")
 	s.requireRows(t, 2, 1, 3)
 	require.Len(t, saved, 3)
 	for i, uuid := range []string{"d1", "d2", "a"} {
@@ -296,7 +296,7 @@ func testChecksStamps(t *testing.T, s *topicService) {
 
 	out := s.discard(t, 2)
 
-	require.Contains(t, out, "in the meantime: 1 message.")
+	require.Contains(t, out, "Skipped 1 message that had already been published or removed.")
 	s.requireRows(t, 1, 0, 2)
 	RequireForwarded(t, s.box, "successor")
 }
@@ -311,7 +311,7 @@ func testCanBeInterrupted(t *testing.T, s *topicService) {
 
 	require.ErrorIs(t, err, context.Canceled)
 	require.ErrorContains(t, err, "run the command again")
-	require.Regexp(t, `(?s)waiting +210 messages.*Discarded: 200 messages`, out)
+	require.Regexp(t, `(?s)waiting +210 messages.*Discarded 200 messages`, out)
 	s.requireRows(t, 10, 0, 200)
 
 	// No deadline covers the whole command.
@@ -333,7 +333,7 @@ func testReportsEachFailure(t *testing.T, s *topicService) {
 			require.Zero(t, deleted)
 			require.NoFileExists(t, path)
 		} else {
-			require.Contains(t, out, fmt.Sprintf("Discarded: %d message", deleted))
+			require.Contains(t, out, fmt.Sprintf("Discarded %d message", deleted))
 			require.Len(t, readSaved(t, path), before)
 		}
 		return err
@@ -521,18 +521,18 @@ func testRefusesMistakes(t *testing.T, s *topicService) {
 	expand := strings.NewReplacer("DISCARD", "discard-outbox "+defaultTable, "FILE", filepath.Join(dir, "copy.json"))
 
 	for command, want := range map[string]string{
-		"DISCARD --topic labels":                                 "did not answer yes",
+		"DISCARD --topic labels":                                 "didn't type yes",
 		"DISCARD --yes":                                          "wrong number of arguments",
 		"DISCARD --yes --topic=":                                 "isn't empty",
 		"DISCARD --yes --topic labels --save=":                   "isn't empty",
 		"DISCARD --yes --topic other --topic labels":             "this flag once",
-		"DISCARD --yes 1 --topic other":                          "only in this command",
-		"DISCARD --yes 1 --save FILE":                            "only in this command",
-		"outbox idempotency_outbox --topic labels":               "only in this command",
-		"DISCARD --yes --topic labels --token a.b.c":             "use --token only",
+		"DISCARD --yes 1 --topic other":                          "can only be used like this",
+		"DISCARD --yes 1 --save FILE":                            "can only be used like this",
+		"outbox idempotency_outbox --topic labels":               "can only be used like this",
+		"DISCARD --yes --topic labels --token a.b.c":             "--token needs --yes, and only works with",
 		"DISCARD --yes --topic labels --since today":             "--since",
 		"DISCARD --yes --topic labels --save FILE --no-payloads": "can't be combined",
-		"DISCARD --yes --topic labels --save FILE/in/no/folder":  "a new file",
+		"DISCARD --yes --topic labels --save FILE/in/no/folder":  "a file that doesn't exist yet",
 		"DISCARD --yes --topic label --save FILE":                "no messages for the topic",
 		"DISCARD_delayed --yes --topic labels":                   "no outbox named",
 	} {

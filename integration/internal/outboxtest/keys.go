@@ -38,12 +38,12 @@ func testKeyHoldsUpNoOther(t *testing.T, db *sql.DB) {
 	ForwardWith(t, box, to, log.Logger())
 
 	require.Equal(t, []string{"a1", "a2"}, to.UUIDs(t, 2))
-	log.Await(t, "its ordering key waits")
+	log.Await(t, "with the same ordering key will be blocked")
 	Publish(t, db, box, "a3")
 	require.Equal(t, "a3", to.Next(t).UUID)
 	repair()
 	require.Equal(t, map[string][]string{"r": refused, "h": {"h1", "h2"}}, to.byLetter(t, len(refused)+2))
-	log.Await(t, "goes on")
+	log.Await(t, "has recovered")
 }
 
 // The first message of a key commits after Forward has passed its offset, and the second follows at once.

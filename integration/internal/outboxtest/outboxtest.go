@@ -93,7 +93,7 @@ func testRefusesNames(t *testing.T, db *sql.DB) {
 	Open(t, db, outbox.WithName("events"))
 
 	for _, name := range []string{"Events", "order-events", "é", "events\n", strings.Repeat("x", 33)} {
-		require.ErrorContains(t, outbox.Migrate(t.Context(), db, outbox.WithName(name)), "invalid name")
+		require.ErrorContains(t, outbox.Migrate(t.Context(), db, outbox.WithName(name)), "invalid outbox name")
 		_, err := outbox.New(t.Context(), db, outbox.WithName(name))
 		require.ErrorIs(t, err, idempotency.ErrSetup)
 	}

@@ -145,7 +145,7 @@ func testStuckHung(t *testing.T, s stuckService) {
 	broker.Refuse = func(*message.Message) error { return <-results }
 	Forward(t, s.box, broker)
 
-	s.awaitRows(t, 1, "has not returned")
+	s.awaitRows(t, 1, "hasn''t returned")
 	hung := s.diagnose(t)
 	require.Equal(t, "hung", hung.Cause)
 	require.Equal(t, "labels", hung.Failure.Topic)
@@ -168,7 +168,7 @@ func testStuckCorrupt(t *testing.T, s stuckService) {
 
 	s.awaitRows(t, 1, "is corrupt")
 	require.Equal(t, "corrupt", s.diagnose(t).Cause)
-	require.Regexp(t, `(?s)Repair its row.*discard-outbox idempotency_outbox \d+`, s.status(t))
+	require.Regexp(t, `(?s)Fix the message's row.*discard-outbox idempotency_outbox \d+`, s.status(t))
 }
 
 func testStuckBacklog(t *testing.T, s stuckService) {
@@ -230,7 +230,7 @@ func testStuckWithoutTheTable(t *testing.T, s stuckService) {
 
 	require.Equal(t, "a1", broker.Next(t).UUID)
 	await.Value(t, 1, func() int { return Backlog(t, s.box) })
-	require.Contains(t, s.status(t), "latest error, if any, can't be read")
+	require.Contains(t, s.status(t), "last error couldn't be looked up")
 
 	s.Exec(t, "alter table away rename to idempotency_change")
 	s.awaitRows(t, 1, "message b1")

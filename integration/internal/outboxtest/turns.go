@@ -119,7 +119,7 @@ func testWaitsForASlowPublisher(t *testing.T, db *sql.DB) {
 	}
 
 	ForwardWith(t, box, slow, log.Logger())
-	log.Await(t, "all its topics wait")
+	log.Await(t, "on every topic will be blocked")
 	confirm()
 
 	require.Equal(t, []string{"1", "2"}, slow.UUIDs(t, 2))

@@ -104,7 +104,7 @@ func testShutdownEndsBesideALock(t *testing.T, f file) {
 	require.NoError(t, job.Shutdown())
 
 	require.LessOrEqual(t, time.Since(began), 5*time.Second)
-	require.Len(t, log.With("messages stay", "messages=1"), 1)
+	require.Len(t, log.With("will stay in the outbox", "messages=1"), 1)
 }
 
 func testIdlePollIsOneStatement(t *testing.T, d dbtest.Driver) {

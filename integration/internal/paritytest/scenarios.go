@@ -105,7 +105,7 @@ func NeverWorseThanWatermill(t *testing.T, b Broker) {
 			require.Zero(t, ours.misdelivered, "misdelivered")
 			if ours.reordered > 0 {
 				require.True(t, sc.usesUpDeliveries, "reordered")
-				require.NotEmpty(t, s.log.With("level=ERROR", "changes their order"))
+				require.NotEmpty(t, s.log.With("level=ERROR", "may reorder messages"))
 			}
 		})
 	}

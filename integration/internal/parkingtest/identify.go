@@ -50,7 +50,7 @@ func (y yard) savesIDOfRetry() {
 	y.NoError(y.Reschedule(y.ctx, *after, stuck))
 	tx, _, _ := y.claim("", "first")
 	y.NoError(tx.Commit(y.ctx, nil))
-	y.ErrorContains(y.correct(after), "was processed")
+	y.ErrorContains(y.correct(after), "has already been processed")
 	y.Zero(y.count(y.operator.Discard(y.ctx, after.ID)), "the event has had its effect")
 }
 

@@ -89,8 +89,8 @@ func testOpenNeedsNoTablesOfParking(t *testing.T, d dbtest.Driver) {
 	_, err := sqlstore.Open(t.Context(), db, sqlstore.PostgreSQL(), schema)
 
 	require.NoError(t, err)
-	require.Len(t, log.With("tables of parking were not created", owner.Schema), 1)
-	require.ErrorContains(t, dbtest.ErrorOf(sqlstore.Open(t.Context(), db, sqlstore.PostgreSQL(), schema, sqlstore.RequireLatest())), "tables of parking")
+	require.Len(t, log.With("can't create the parking tables", owner.Schema), 1)
+	require.ErrorContains(t, dbtest.ErrorOf(sqlstore.Open(t.Context(), db, sqlstore.PostgreSQL(), schema, sqlstore.RequireLatest())), "parking tables")
 }
 
 func testTableFollowsGrants(t *testing.T, d dbtest.Driver) {

@@ -44,8 +44,8 @@ func testRecoveryOnShards(t *testing.T, s Shop) {
 	run("pause shipping")
 	require.True(t, isPaused())
 	require.Contains(t, run("status"), "shipping has been paused")
-	require.ErrorContains(t, try("forget shipping --since 2001-01-01T00:00:00Z"), "keep 2 claims")
-	require.Regexp(t, `(?s)4 events since.*2 events will not run again.*Deleted: 2 claims`, out.String())
+	require.ErrorContains(t, try("forget shipping --since 2001-01-01T00:00:00Z"), "kept 2 claims")
+	require.Regexp(t, `(?s)4 events since.*2 events won't be processed again.*Deleted: 2 claims`, out.String())
 	run("resume shipping")
 	require.False(t, isPaused())
 

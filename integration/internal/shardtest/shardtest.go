@@ -228,7 +228,7 @@ func testShardKeyMistakes(t *testing.T, s Shop) {
 
 	require.ErrorContains(t, noOption, "with WithShardKey")
 	require.ErrorIs(t, noSuffix, idempotency.ErrSetup)
-	require.ErrorContains(t, noParking, "parking does not work with WithShardKey")
+	require.ErrorContains(t, noParking, "parking doesn't work with WithShardKey")
 	require.ErrorIs(t, parking.Migrate(t.Context(), s.Store), errors.ErrUnsupported)
 	_, err := sqlstore.Open(t.Context(), s.Pool, sqlstore.MySQL(), ByCustomer, sqlstore.RequireLatest())
 	require.NoError(t, err, "Open leaves out the tables of parking")

@@ -22,7 +22,7 @@ func (s Shop) SkipAndPurge(t *testing.T) string {
 		return operator.Run(await.Unhurried(t.Context()), operator.WithLogger(view, out.Logger()), args, nil, &out)
 	}
 
-	require.ErrorContains(t, run("skip", "--yes", "shipping", "E-7"), "lacks its shard key")
+	require.ErrorContains(t, run("skip", "--yes", "shipping", "E-7"), "is missing its shard key")
 	require.NoError(t, run("skip", "--yes", "shipping", "E-7@"+HighCustomer))
 	_, err = s.Deliver(t, "E-7", HighCustomer, s.CreateLabel)
 	require.NoError(t, err)

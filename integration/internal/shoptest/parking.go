@@ -160,7 +160,7 @@ func ParkingKeys(t *testing.T, s *Shop, want string, describeRecord func(context
 	keyless.Metadata.Set(idempotency.EventIDMetadata, "second")
 	s.Publish(t, s.Orders, keyless)
 	if strings.Contains(want, "partition") {
-		log.Await(t, "level=ERROR", "parking.WithKey", "all of partition 0 waits")
+		log.Await(t, "level=ERROR", "parking.WithKey", "blocks every other record without a key in partition 0")
 	}
 
 	isFixed.Store(true)

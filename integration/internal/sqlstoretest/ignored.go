@@ -71,12 +71,12 @@ func testIgnoredErrors(t *testing.T, d dbtest.Driver) {
 			_, _ = c.ownTx().ExecContext(context.Background(), "truncate effect")
 		}},
 		"BEGIN as SQL":   {drivers: "SQLite", report: "within a transaction", handler: func(c careless) { c.exec("begin; " + write + "; commit") }},
-		"a higher level": {drivers: "PostgreSQL MySQL", report: "raise its level", handler: func(c careless) { c.askFor(sql.LevelSerializable) }},
-		"a second level": {drivers: "PostgreSQL", isGuessed: true, report: "two isolation levels", handler: func(c careless) {
+		"a higher level": {drivers: "PostgreSQL MySQL", report: "raise the subscriber's level", handler: func(c careless) { c.askFor(sql.LevelSerializable) }},
+		"a second level": {drivers: "PostgreSQL", isGuessed: true, report: "different isolation levels", handler: func(c careless) {
 			c.askFor(0)
 			c.askFor(sql.LevelSerializable)
 		}},
-		"undone by others": {drivers: all, report: "one after the other", handler: func(c careless) {
+		"undone by others": {drivers: all, report: "overlapping transactions", handler: func(c careless) {
 			a, b := c.begin(write), c.begin(write)
 			_, _ = a.Rollback(), b.Commit()
 		}},
@@ -103,7 +103,7 @@ func testIgnoredErrors(t *testing.T, d dbtest.Driver) {
 			c.exec("commit")
 		}},
 		"an open transaction": {drivers: all, failure: "left a transaction open", handler: func(c careless) { c.begin(write) }},
-		"a rollback of another write": {drivers: all, failure: "beside its transaction", handler: func(c careless) {
+		"a rollback of another write": {drivers: all, failure: "from outside the transaction", handler: func(c careless) {
 			tx := c.begin(write)
 			c.exec(write)
 			_ = tx.Rollback()

@@ -17,7 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-const created = "level=INFO .*created an empty table of claims.* has run before with this library, its old events count as new"
+const created = "level=INFO .*created an empty table of claims.* has used this library before.* events will be processed again"
 
 // deployment is a service whose subscriber IDs no other test has.
 type deployment struct {
@@ -77,7 +77,7 @@ func testDroppedTables(t *testing.T, driver dbtest.Driver) {
 
 	_, err := sqlstore.New(t.Context(), d.db, d.dialect)
 	require.ErrorIs(t, err, idempotency.ErrSetup)
-	require.Regexp(t, "table .*idempotency_claim does not exist.* if the service has run before with this library, restore", err)
+	require.Regexp(t, "table .*idempotency_claim does not exist.* if the service has used this library before, restore", err)
 	requireLines(t, d.run(t, "", "label"), created)
 }
 
@@ -109,7 +109,7 @@ func testRenamedHandler(t *testing.T, driver dbtest.Driver) {
 	requireLines(t, log, "level=ERROR .*subscriber ID is new.*"+d.prefix+"create-label")
 	require.Contains(t, log[0], "subscriber="+d.prefix+"print-label")
 	require.Empty(t, d.run(t, "", "print-label", "mail"), "the new ID has claims now")
-	require.NotContains(t, idempotency.WiringMistakes(), "the subscriber ID is new, so old events count as new")
+	require.NotContains(t, idempotency.WiringMistakes(), "the subscriber ID is new, so redelivered events may be processed again")
 }
 
 func testClaimsInAnotherSchema(t *testing.T, driver dbtest.Driver) {
@@ -120,7 +120,7 @@ func testClaimsInAnotherSchema(t *testing.T, driver dbtest.Driver) {
 	_, err := sqlstore.New(t.Context(), d.db, d.dialect, sqlstore.WithSchema(after))
 	log := d.run(t, after, "label", "mail")
 
-	require.Regexp(t, "but there is one in .?"+before, err)
+	require.Regexp(t, "but a table with that name exists in .?"+before, err)
 	requireLines(t, log, created+".*"+before, "level=ERROR .*only in another schema.*"+before)
 	require.Contains(t, log[1], "subscriber="+d.prefix+"label")
 	require.Empty(t, d.run(t, after, "label", "mail"))

@@ -143,10 +143,10 @@ func testTransactionsThatMustNotCommit(t *testing.T, d dbtest.Driver) {
 		handler func(s *script)
 	}{
 		{"left a transaction open", func(s *script) { begin(s, dbtest.WriteLabel) }},
-		{"one after the other", undoneByAnother(dbtest.WriteLabel)},
-		{"one after the other", undoneByAnother(read)},
-		{"one after the other", func(s *script) { s.on, _ = begin(s, read), begin(s, read); s.exec(dbtest.WriteLabel) }},
-		{"beside its transaction", func(s *script) { tx := begin(s, dbtest.WriteLabel); s.exec(dbtest.WriteLabel); _ = tx.Rollback() }},
+		{"overlapping transactions", undoneByAnother(dbtest.WriteLabel)},
+		{"overlapping transactions", undoneByAnother(read)},
+		{"overlapping transactions", func(s *script) { s.on, _ = begin(s, read), begin(s, read); s.exec(dbtest.WriteLabel) }},
+		{"from outside the transaction", func(s *script) { tx := begin(s, dbtest.WriteLabel); s.exec(dbtest.WriteLabel); _ = tx.Rollback() }},
 	} {
 		require.ErrorContains(t, s.Subscribe(t, scripted(c.handler))("1"), c.want)
 	}
@@ -156,7 +156,7 @@ func testTransactionsThatMustNotCommit(t *testing.T, d dbtest.Driver) {
 
 func testSavepointsAsSQL(t *testing.T, d dbtest.Driver) {
 	s := d.Open(t)
-	const dropped, kept = "beside its transaction", ""
+	const dropped, kept = "from outside the transaction", ""
 	for want, programs := range map[string][]string{
 		dropped: {
 			"savepoint a, beside, rollback to savepoint a",

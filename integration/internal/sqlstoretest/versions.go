@@ -101,7 +101,7 @@ func testOlderTables(t *testing.T, d dbtest.Driver) {
 	require.NoError(t, err)
 	_, err = store.Failed(ctx, "", 1)
 	require.ErrorIs(t, err, errors.ErrUnsupported)
-	require.Contains(t, command("status"), "Events that failed, or")
+	require.Contains(t, command("status"), "Failed events aren't listed")
 	require.Len(t, log.With(o.schema, "failed events"), logged+1)
 
 	require.NoError(t, sqlstore.Migrate(ctx, o.owner, o.dialect, sqlstore.RequireLatest()))

@@ -130,7 +130,7 @@ func testUpgrade(t *testing.T, d dbtest.Driver) {
 
 	if d.Is("PostgreSQL") {
 		require.Contains(t, result, "Citus is installed")
-		require.Contains(t, result, "restored the missing function")
+		require.Contains(t, result, "recreated the SQL function")
 	}
 }
 
@@ -176,7 +176,7 @@ func testMissingTables(t *testing.T, d dbtest.Driver) {
 	}
 	sent, _ := db.during(passAll, openElsewhere)
 	_, err := db.during(failingAt(indexOf(t, sent, listSchemas), db.timeout()), openElsewhere)
-	require.ErrorContains(t, err, "but there is one in")
+	require.ErrorContains(t, err, "but a table with that name exists in")
 
 	// Changing existing tables takes a second connection.
 	db.pool.SetMaxOpenConns(2)
@@ -223,7 +223,7 @@ func testSizeColumnOutage(t *testing.T, d dbtest.Driver) {
 	}, migrate)
 
 	require.ErrorIs(t, err, tables.ErrUnavailable)
-	require.Len(t, log.With("may refuse a dump"), 1, "only the first call warns")
+	require.Len(t, log.With("may be unable to restore"), 1, "only the first call warns")
 }
 
 func testHiddenCatalog(t *testing.T, d dbtest.Driver) {

@@ -159,12 +159,19 @@ func (s *service) send(handler string, n int) {
 	}
 }
 
-// requireReport checks that the handler has exactly one error, which contains the texts.
+// requireReport is like requireError, and also checks that the error says how to silence it.
 func (s *service) requireReport(handler string, texts ...string) {
+	s.t.Helper()
+	require.Contains(s.t, s.requireError(handler, texts...), "WithUnprotectedWrites")
+}
+
+// requireError checks that the handler has exactly one error, which contains the texts, and returns it.
+func (s *service) requireError(handler string, texts ...string) string {
 	s.t.Helper()
 	lines := s.log.With("level=ERROR", "handler="+handler+" ")
 	require.Len(s.t, lines, 1, handler)
-	for _, text := range append(texts, "subscriber=shop."+handler, "WithUnprotectedWrites") {
+	for _, text := range append(texts, "subscriber=shop."+handler) {
 		require.Contains(s.t, lines[0], text)
 	}
+	return lines[0]
 }

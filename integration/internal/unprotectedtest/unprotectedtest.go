@@ -149,9 +149,10 @@ func testTransactionMiddleware(t *testing.T, d dbtest.Driver) {
 			start(s, db)
 
 			s.send("label", 1)
-			s.requireReport("label", "other middleware has a transaction open")
+			report := s.requireError("label", "other middleware has a transaction open")
+			require.NotContains(t, report, "WithUnprotectedWrites", "silencing this report could lose events")
 			s.send("label", 100)
-			s.requireReport("label")
+			s.requireError("label")
 		})
 	}
 }

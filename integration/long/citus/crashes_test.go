@@ -3,6 +3,7 @@ package citus_test
 import (
 	"errors"
 	"fmt"
+	"html"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
@@ -172,7 +173,7 @@ func (s *scene) readPage(p parts, query string) (text string) {
 		page := httptest.NewRecorder()
 		operator.Handler(p.store, nil).ServeHTTP(page, httptest.NewRequestWithContext(s.Context(), http.MethodGet, "/?"+query, nil))
 		text = page.Body.String()
-		return page.Code == http.StatusOK && !strings.Contains(text, "could not be read")
+		return page.Code == http.StatusOK && !strings.Contains(html.UnescapeString(text), "couldn't be read")
 	})
 	return text
 }

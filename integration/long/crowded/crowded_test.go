@@ -44,12 +44,12 @@ func TestLargeTables(t *testing.T) {
 				handler     http.Handler
 				query, want string
 			}{
-				{"overview", page, "", `100,00\d things need you`},
+				{"overview", page, "", `100,00\d problems need attention`},
 				{"quiet handler", page, "", `last event \d+ minutes ago`},
 				{"scrape", scrape, "", "idempotency_store_up 1"},
 				{"group", page, "?of=ship&group=0000000000000002", "parked/22"},
 				{"event", page, "?event=parked/99999", "x{10}"},
-				{"search", page, "?event=O-104", `looked at [^,]*`},
+				{"search", page, "?event=O-104", `search covered [^,]*`},
 			} {
 				var times []time.Duration
 				var body string

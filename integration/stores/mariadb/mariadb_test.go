@@ -38,7 +38,7 @@ func TestMySQLThatMayLoseCommits(t *testing.T) {
 		_, err = sqlstore.New(t.Context(), db, sqlstore.MySQL())
 
 		require.ErrorIs(t, err, idempotency.ErrSetup)
-		require.ErrorContains(t, err, "execute: set global "+setting)
+		require.ErrorContains(t, err, `run "set global `+setting)
 		_, err = db.ExecContext(t.Context(), "set global "+setting)
 		require.NoError(t, err)
 	}

@@ -54,7 +54,7 @@ func testDiscardTopic(t *testing.T, store *sqlstore.Store, keyspace string) {
 
 	require.NoError(t, open.Rollback())
 	require.NoError(t, err)
-	require.Contains(t, out.String(), "Discarded: 251 messages.")
+	require.Contains(t, out.String(), "Discarded 251 messages.")
 	require.Equal(t, 251, dbtest.SelectInt(t, db, "select count(*) from idempotency_change"))
 	outboxtest.RequireForwarded(t, box, kept...)
 }

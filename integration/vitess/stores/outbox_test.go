@@ -202,14 +202,14 @@ func vitessOutbox(t *testing.T, keyspace string) (db *sql.DB, table string, opti
 	}
 	defer undo("drop table if exists %s, %[1]s_lease")
 	if keyspace == "plain" || keyspace == "other" {
-		require.ErrorContains(t, open(), "run Migrate")
+		require.ErrorContains(t, open(), "does not exist; run outbox.Migrate")
 		return db, table, option
 	}
 
 	require.ErrorContains(t, migrate(), "VSchema")
 	dbtest.ExecuteAll(t, db, "alter vschema on "+table+" add vindex xxhash(shard_key) using xxhash", "alter vschema on "+table+"_lease add vindex xxhash(id)")
 	retry(migrate)
-	require.ErrorContains(t, open(), "a sequence")
+	require.ErrorContains(t, open(), "add an auto_increment sequence")
 	dbtest.ExecuteAll(t, openOutboxKeyspace(t, "other", 1),
 		"create table "+table+"_seq (id int primary key, next_id bigint, cache bigint) comment 'vitess_sequence'",
 		"insert into "+table+"_seq values (0, 1, 1000)", "alter vschema add sequence "+table+"_seq")

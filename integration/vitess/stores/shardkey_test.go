@@ -97,10 +97,10 @@ func TestVitessShardsLeaveThePoolAsItWas(t *testing.T) {
 func TestVitessShardsNeedTheirVSchema(t *testing.T) {
 	const failure = `failure": {"column_vindexes": [{"column": "shard_key", "name": `
 	for want, mistake := range map[string][]string{
-		"idempotency_claim needs the vindex of your tables":  {"idempotency_claim", "other"},
-		"idempotency_schema needs the vindex of your tables": {"shard_key", "event_id"},
-		"idempotency_failure needs the same vindex":          {failure + `"customer"`, failure + `"idempotency_call_key"`},
-		"idempotency_call needs a vindex of type xxhash":     {"xxhash", "hash"},
+		"idempotency_claim needs a vindex on shard_key":  {"idempotency_claim", "other"},
+		"idempotency_schema needs a vindex on shard_key": {"shard_key", "event_id"},
+		"idempotency_failure needs the same vindex":      {failure + `"customer"`, failure + `"idempotency_call_key"`},
+		"idempotency_call needs a vindex of type xxhash": {"xxhash", "hash"},
 	} {
 		t.Run(want, func(t *testing.T) {
 			db := twoShards(t, "", mistake...)
