@@ -114,7 +114,7 @@ func TestRecovery(t *testing.T) {
 		wait(time.Hour)
 
 		require.Len(t, b.logs.All(), 1)
-		require.Contains(t, b.logs.All()[0], "send it any event")
+		require.Contains(t, b.logs.All()[0], "send the handler any event")
 	})
 }
 

@@ -181,7 +181,9 @@ func (b *batching) attempts(eventID string) (attempts []string) {
 
 // ownLogs leaves out that the store of these tests lacks some interfaces.
 func (b *batching) ownLogs() []string {
-	return slices.DeleteFunc(b.logs.All(), func(line string) bool { return strings.Contains(line, "lacks") })
+	return slices.DeleteFunc(b.logs.All(), func(line string) bool {
+		return strings.Contains(line, "the store lacks") || strings.Contains(line, "the store's Tx doesn't implement")
+	})
 }
 
 // replies returns what the broker has got for each message.

@@ -274,7 +274,7 @@ func TestCall(t *testing.T) {
 			return nil, err
 		})(order("1"))
 
-		require.ErrorContains(t, err, "take the operation key from the message")
+		require.ErrorContains(t, err, "derive the operation key from the message")
 		require.Len(t, s.charges, 1)
 	})
 
@@ -293,7 +293,7 @@ func TestCall(t *testing.T) {
 			return nil, err
 		})(order("1"))
 
-		require.ErrorContains(t, err, "take the operation key from the message")
+		require.ErrorContains(t, err, "derive the operation key from the message")
 		require.Len(t, s.charges, 1)
 	})
 
@@ -313,7 +313,7 @@ func TestCall(t *testing.T) {
 				return nil, err
 			})(order("1"))
 
-			require.ErrorContains(t, err, "take the operation key from the message")
+			require.ErrorContains(t, err, "derive the operation key from the message")
 			require.Len(t, s.charges, 1)
 		})
 	}
@@ -626,7 +626,7 @@ func TestCallOfADeadProcess(t *testing.T) {
 			err = s.deliver("1", "P-1")
 
 			require.InDelta(t, 30*time.Second, time.Since(began), float64(time.Second), "the other service may still execute it")
-			require.Contains(t, s.logs.All()[0], `call "capture/P-1": an earlier attempt has no answer, and may be running at the other service until its Timeout has passed`)
+			require.Contains(t, s.logs.All()[0], `call "capture/P-1": an earlier attempt at this call may still be running at the provider; waiting for its response or for the call's Timeout to expire`)
 			if repeat == 0 {
 				require.ErrorIs(t, err, idempotency.ErrUncertain)
 				require.Empty(t, s.charges)
@@ -691,8 +691,8 @@ func TestLedger(t *testing.T) {
 		require.NoError(t, s.deliver("1", "P-1"))
 
 		require.Equal(t, []string{
-			"error: messages wait for a call to another service: it takes longer than 1m0s",
-			"info: no message waits for a call to another service any more",
+			"error: messages wait for a call to another service: the wait has lasted more than 1m0s",
+			"info: no message waits for a call to another service any longer",
 		}, s.logs.All())
 	})
 
@@ -780,7 +780,7 @@ func TestLedger(t *testing.T) {
 		_, err = m.Middleware(s.pay)(order("1"))
 
 		require.NoError(t, err, "it is nacked")
-		require.Contains(t, s.logs.All()[1], "a struct { idempotency.Store } cannot remember calls")
+		require.Contains(t, s.logs.All()[1], "needs a store that implements CallLedger, but struct { idempotency.Store } doesn't")
 	})
 }
 
@@ -788,12 +788,12 @@ func TestOnce(t *testing.T) {
 	t.Parallel()
 
 	for want, change := range map[string]func(c *idempotency.Call[payment, receipt]){
-		"the Name is invalid: it is empty": func(c *idempotency.Call[payment, receipt]) { c.Name = "" },
-		"Do is nil":                        func(c *idempotency.Call[payment, receipt]) { c.Do = nil },
-		"Timeout is negative": func(c *idempotency.Call[payment, receipt]) {
+		"invalid Call.Name: the value is empty": func(c *idempotency.Call[payment, receipt]) { c.Name = "" },
+		"the Do function must not be nil":       func(c *idempotency.Call[payment, receipt]) { c.Do = nil },
+		"the Timeout field must not be negative": func(c *idempotency.Call[payment, receipt]) {
 			c.Timeout = -time.Second
 		},
-		"must be longer than Timeout, which is 30s": func(c *idempotency.Call[payment, receipt]) { c.Repeat = 30 * time.Second },
+		"must be longer than Timeout (30s)": func(c *idempotency.Call[payment, receipt]) { c.Repeat = 30 * time.Second },
 	} {
 		inBubble(t, "RefusesAWrongCall/"+want, func(t *testing.T) {
 			s := openShop(t)
@@ -815,7 +815,7 @@ func TestOnce(t *testing.T) {
 				return nil, record(msg.Context(), "unpaid")
 			})(order("1"))
 
-			require.ErrorContains(t, err, "the operation key is invalid")
+			require.ErrorContains(t, err, "invalid operation key")
 			require.Empty(t, s.store.Effects())
 			require.Empty(t, s.charges)
 		}

@@ -101,13 +101,13 @@ func TestCallAtAShutdown(t *testing.T) {
 		require.NotNil(t, lookUp(t, s).Answer)
 	})
 
-	for result, beginning := range map[string]time.Duration{"this delivery has not made it": time.Hour, "it was executed": 0} {
+	for result, beginning := range map[string]time.Duration{"the call wasn't made": time.Hour, "the call was executed": 0} {
 		inBubble(t, "EndsInTimeIfTheDatabaseHangs/"+result, func(t *testing.T) {
 			s := openShop(t)
 
 			deploy(t, s, beginning, time.Hour)
 
-			require.Contains(t, fmt.Sprint(s.logs.All()), `settle it if it is listed as uncertain: call "capture/P-1": `+result)
+			require.Contains(t, fmt.Sprint(s.logs.All()), `lists the call as uncertain, follow docs/guides/operate.md#settle-uncertain-calls: call "capture/P-1": `+result)
 		})
 	}
 }

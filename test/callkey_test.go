@@ -84,7 +84,7 @@ func TestChangingKeyEndsAfterAFewCalls(t *testing.T) {
 					err := s.deliverKeys(msg, test.keys, nil)
 					end(msg)
 
-					require.ErrorContains(t, err, "take the operation key from the message")
+					require.ErrorContains(t, err, "derive the operation key from the message")
 					require.Len(t, s.charges, test.calls)
 					require.ErrorContains(t, err, s.charges[test.calls-1])
 				}

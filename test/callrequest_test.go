@@ -30,9 +30,9 @@ func TestAnotherRequestIsNamedByItsFieldWithoutData(t *testing.T) {
 	}
 	const (
 		kari, ola = "kari@example.com", "ola@example.com"
-		advice    = "; the request must be the same in each run, so derive its IDs and times from the message"
+		advice    = "; the handler must build the same request every time, so derive any IDs and timestamps from the message"
 	)
-	in := func(path string) string { return ", which differs in " + path + advice }
+	in := func(path string) string { return " (the requests differ at " + path + ")" + advice }
 	for name, c := range map[string]struct {
 		first, second any
 		want          string
@@ -56,7 +56,7 @@ func TestAnotherRequestIsNamedByItsFieldWithoutData(t *testing.T) {
 		"OnlyAMap":        {map[string]int{kari: 1}, map[string]int{kari: 2}, advice},
 		"RawJSON":         {json.RawMessage(`{"` + kari + `":1}`), json.RawMessage(`{}`), advice},
 		"FormerMap":       {map[string]string{"sku": "a", kari: "b"}, line{"a"}, advice},
-		"Erased":          {"erased", notice{ID: 1}, ", or its saved request was erased; discard the event if it repeats that call"},
+		"Erased":          {"erased", notice{ID: 1}, ", or its saved request was erased; discard this event if it only repeats the earlier call"},
 	} {
 		want := `call "notify/N-1": the operation key was used before with another request` + c.want
 		send := idempotency.Call[any, bool]{Name: "notify", Do: func(context.Context, string, any) (bool, error) { return true, nil }}

@@ -45,7 +45,7 @@ func TestTxFromContext(t *testing.T) {
 		err := runHandler(t, setup(t, subscriber), func(ctx context.Context) {
 			_, err := idempotency.TxFromContext[fmt.Stringer](ctx)
 			require.ErrorIs(t, err, idempotency.ErrNoTx)
-			require.EqualError(t, err, "idempotency: no transaction in context of type fmt.Stringer; this store's handlers get a *idempotencytest.MemTx")
+			require.EqualError(t, err, "idempotency: no transaction in context of type fmt.Stringer; this store's transactions have type *idempotencytest.MemTx")
 		})
 		require.NoError(t, err)
 	})
@@ -189,7 +189,7 @@ func TestAfterCommit(t *testing.T) {
 			require.NoError(t, idempotency.AfterCommit(ctx, hook("1", func() error { panic("boom") })))
 			require.NoError(t, idempotency.AfterCommit(ctx, hook("2", func() error { return errPaper })))
 			require.NoError(t, idempotency.AfterCommit(ctx, hook("3", func() error { return nil })))
-			require.ErrorContains(t, idempotency.AfterCommit(ctx, nil), "the function is nil")
+			require.ErrorContains(t, idempotency.AfterCommit(ctx, nil), "the callback must not be nil")
 			return nil, nil
 		}))(order("1"))
 

@@ -167,7 +167,7 @@ func TestDebeziumAcksOnlyItsOwnEmptyRecords(t *testing.T) {
 
 func TestDebeziumRefusesOtherRecords(t *testing.T) {
 	t.Parallel()
-	const notAChange = "remove transforms such as ExtractNewRecordState, and subscribe to no heartbeat, transaction or schema topic"
+	const notAChange = "remove transforms such as ExtractNewRecordState, and don't subscribe to heartbeat, transaction or schema topics"
 	postgres := recorded(t, "postgresql", 5)
 	for name, test := range map[string]struct {
 		msg  *message.Message
@@ -178,14 +178,14 @@ func TestDebeziumRefusesOtherRecords(t *testing.T) {
 		"schema change":    {withMetadata(recorded(t, "other-topics", 3)), notAChange},
 		"flattened":        {withMetadata(`{"id":3,"guest":"Bo"}`), notAChange},
 		"flattened delete": {withMetadata(`null`), notAChange},
-		"Avro":             {withMetadata("\x00\x00\x00\x00\x07\x02"), "set value.converter"},
-		"CloudEvent":       {withMetadata(`{"specversion":"1.0","source":"/debezium/mysql/cinema","data":{"after":{"id":3}}}`), "set value.converter"},
+		"Avro":             {withMetadata("\x00\x00\x00\x00\x07\x02"), "set the connector's value.converter"},
+		"CloudEvent":       {withMetadata(`{"specversion":"1.0","source":"/debezium/mysql/cinema","data":{"after":{"id":3}}}`), "set the connector's value.converter"},
 		"other connector": {
 			withMetadata(`{"op":"c","after":"{}","source":{"connector":"mongodb","name":"cinema","table":7}}`), `connector "mongodb"; use WithKey`,
 		},
-		"no LSN":           {withMetadata(edited(t, postgres, `"lsn":22236016`, `"lsn":null`)), "lacks its position"},
-		"rounded LSN":      {withMetadata(edited(t, postgres, `"lsn":22236016`, `"lsn":2.2236e7`)), "lacks its position"},
-		"no row number":    {withMetadata(edited(t, recorded(t, "mysql", 5), `"row":0,`, "")), "lacks its position"},
+		"no LSN":           {withMetadata(edited(t, postgres, `"lsn":22236016`, `"lsn":null`)), "is missing its position"},
+		"rounded LSN":      {withMetadata(edited(t, postgres, `"lsn":22236016`, `"lsn":2.2236e7`)), "is missing its position"},
+		"no row number":    {withMetadata(edited(t, recorded(t, "mysql", 5), `"row":0,`, "")), "is missing its position"},
 		"unreadable":       {withMetadata("", "idempotency_unreadable", "too large"), "cannot decode the message"},
 		"unreadable Kafka": {withMetadata("", "kafka_unreadable", "no schema"), "cannot decode the message"},
 	} {
@@ -200,17 +200,17 @@ func TestDebeziumNamesMissingFields(t *testing.T) {
 	t.Parallel()
 	const insert = `"op":"c","after":{"id":1}`
 	for _, test := range []struct{ fields, want string }{
-		{insert, `lacks "source.connector", "source.name";`},
-		{insert + `,"source":"web"`, `lacks "source.connector", "source.name";`},
-		{`"op":"d","before":{"id":1},"source":null`, `lacks "source.connector", "source.name";`},
-		{`"op":"t","source":{"table":"seat"}`, `lacks "source.connector", "source.name";`},
-		{insert + `,"source":{"name":"cinema","lsn":7}`, `lacks "source.connector";`},
-		{insert + `,"source":{"connector":"postgresql","name":7,"lsn":7}`, `lacks "source.name";`},
-		{insert + `,"source":{"connector":"postgresql"}`, `lacks "source.name" and lacks its position in "source.lsn";`},
-		{insert + `,"source":{"connector":"cassandra"}`, `lacks "source.name" and comes from connector "cassandra";`},
-		{insert + `,"source":{"connector":"mysql","name":"cinema","pos":4,"row":0}`, `in "source.server_id", "source.file";`},
-		{insert + `,"source":{"connector":"mysql","name":"cinema","server_id":1,"file":"log.1"}`, `in "source.pos", "source.row";`},
-		{`"op":"r","source":{"connector":"mysql","name":"cinema"}`, `in "ts_ms";`},
+		{insert, `is missing "source.connector", "source.name";`},
+		{insert + `,"source":"web"`, `is missing "source.connector", "source.name";`},
+		{`"op":"d","before":{"id":1},"source":null`, `is missing "source.connector", "source.name";`},
+		{`"op":"t","source":{"table":"seat"}`, `is missing "source.connector", "source.name";`},
+		{insert + `,"source":{"name":"cinema","lsn":7}`, `is missing "source.connector";`},
+		{insert + `,"source":{"connector":"postgresql","name":7,"lsn":7}`, `is missing "source.name";`},
+		{insert + `,"source":{"connector":"postgresql"}`, `is missing "source.name" and is missing its position ("source.lsn");`},
+		{insert + `,"source":{"connector":"cassandra"}`, `is missing "source.name" and comes from connector "cassandra";`},
+		{insert + `,"source":{"connector":"mysql","name":"cinema","pos":4,"row":0}`, `position ("source.server_id", "source.file");`},
+		{insert + `,"source":{"connector":"mysql","name":"cinema","server_id":1,"file":"log.1"}`, `position ("source.pos", "source.row");`},
+		{`"op":"r","source":{"connector":"mysql","name":"cinema"}`, `position ("ts_ms");`},
 		{`"id":1,"op":"c","source":"web"`, "ExtractNewRecordState"},
 	} {
 		for _, payload := range []string{"{" + test.fields + "}", `{"schema":{},"payload":{` + test.fields + "}}"} {

@@ -142,7 +142,7 @@ func TestDelivery(t *testing.T) {
 
 		require.NoError(t, err)
 		require.Equal(t, []idempotency.Outcome{idempotency.Retried, idempotency.Processed}, b.outcomes())
-		require.Equal(t, []string{"error: messages wait for COMMIT: it takes longer than 1m0s", "info: no message waits for COMMIT any more"}, b.logs.All())
+		require.Equal(t, []string{"error: messages wait for COMMIT: the wait has lasted more than 1m0s", "info: no message waits for COMMIT any longer"}, b.logs.All())
 	})
 
 	inBubble(t, "RestoresTheContextOfTheMessage", func(t *testing.T) {
@@ -325,7 +325,7 @@ func TestDelivery(t *testing.T) {
 
 		require.Same(t, errPaper, err)
 		require.Equal(t, []string{
-			"error: message acked before its transaction committed; remove middleware.InstantAck and let only the router ack: <nil>",
+			"error: message acked before its transaction committed; a crash or rollback would lose the event, so remove middleware.InstantAck and any calls to msg.Ack, and let the router ack: <nil>",
 			"error: event lost, because its message was acked before it was processed; remove middleware.InstantAck: out of paper",
 		}, b.logs.All())
 	})
@@ -384,7 +384,7 @@ func TestDoubleInstallation(t *testing.T) {
 
 			require.Equal(t, []string{"label for 1"}, b.store.Effects())
 			require.Equal(t, []idempotency.Outcome{idempotency.Processed, idempotency.Duplicate}, b.outcomes())
-			require.Equal(t, []string{"info: middleware installed twice on this handler; using the outer one"}, b.logs.All())
+			require.Equal(t, []string{"info: middleware installed twice on this handler; only the outer one takes effect"}, b.logs.All())
 		})
 	}
 

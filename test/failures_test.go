@@ -110,7 +110,7 @@ func TestFailureInABusyDatabase(t *testing.T) {
 		wait(time.Minute)
 
 		require.EqualValues(t, 32, store.begun.Load())
-		require.Equal(t, 8, strings.Count(strings.Join(logs.All(), "\n"), "not saved"))
+		require.Equal(t, 8, strings.Count(strings.Join(logs.All(), "\n"), "can't save an event's error"))
 	})
 
 	// These take real time, because a closing router waits for a mutex, which stops a simulated clock.

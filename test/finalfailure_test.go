@@ -93,7 +93,7 @@ func TestFinalFailure(t *testing.T) {
 		require.NoError(t, setup(t, subscriber).deliverTo(func(msg *message.Message) ([]*message.Message, error) {
 			ctx := msg.Context()
 			register = func() error { return idempotency.OnFinalFailure(ctx, markFailed) }
-			require.ErrorContains(t, idempotency.OnFinalFailure(ctx, nil), "the function is nil")
+			require.ErrorContains(t, idempotency.OnFinalFailure(ctx, nil), "the callback must not be nil")
 			return nil, nil
 		}))
 

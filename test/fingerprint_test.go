@@ -70,7 +70,7 @@ func TestFingerprint(t *testing.T) {
 					return
 				}
 				require.ErrorIs(t, err, idempotency.ErrConflict)
-				require.ErrorContains(t, err, "compare other content by WithFingerprint")
+				require.ErrorContains(t, err, "adjust the comparison with WithIgnoredFields, WithProtobuf or WithFingerprint")
 				require.Equal(t, []idempotency.Outcome{idempotency.Processed, idempotency.Conflict}, b.outcomes())
 				_, err = handle(test.first)
 				require.NoError(t, err, "the first content stays")

@@ -18,7 +18,7 @@ import (
 )
 
 // heldFromTheStart has the time at which the clock of a bubble begins.
-const heldFromTheStart = `handler "shipping" holds 1 message since 2000-01-01T00:00:00Z`
+const heldFromTheStart = `handler "shipping" has been holding 1 message since 2000-01-01T00:00:00Z`
 
 // failsFor returns a function that returns err until d has passed.
 func failsFor(d time.Duration, err error) func() error {
@@ -226,9 +226,9 @@ func TestHealth(t *testing.T) {
 		wait(time.Minute)
 		require.ErrorIs(t, err, causes[11])
 		lines := strings.Split(err.Error(), "\n")
-		require.Equal(t, []string{"idempotency: this list leaves out 4 messages"}, lines[10:])
+		require.Equal(t, []string{"idempotency: also holding 4 messages not listed above"}, lines[10:])
 		for i, line := range lines[:10] {
-			require.Contains(t, line, fmt.Sprintf(`handler "h%02d" holds 2 messages since 2000-01-01T00:00:00Z (30s)`, i))
+			require.Contains(t, line, fmt.Sprintf(`handler "h%02d" has been holding 2 messages since 2000-01-01T00:00:00Z (30s)`, i))
 			require.Less(t, len(line), 1200)
 		}
 	})
@@ -249,7 +249,7 @@ func TestHealth(t *testing.T) {
 
 			wait(time.Minute)
 			require.Contains(t, b.called(), "a b c")
-			require.ErrorContains(t, idem.Health(), `handler "count" holds 4 messages since 2000-01-01T00:00:00Z`)
+			require.ErrorContains(t, idem.Health(), `handler "count" has been holding 4 messages since 2000-01-01T00:00:00Z`)
 			wait(2 * time.Minute)
 			require.NoError(t, idem.Health())
 		})
@@ -263,7 +263,7 @@ func TestHealth(t *testing.T) {
 		go func() { result <- s.deliver("1", "P-1") }()
 
 		wait(10 * time.Second)
-		require.ErrorContains(t, s.Health(), "an earlier attempt has no answer")
+		require.ErrorContains(t, s.Health(), "an earlier attempt at this call may still be running")
 		require.ErrorIs(t, <-result, idempotency.ErrUncertain)
 		require.NoError(t, s.Health())
 	})
@@ -302,7 +302,7 @@ func TestHealth(t *testing.T) {
 
 		wait(20 * time.Minute)
 		require.ErrorIs(t, b.Health(), idempotency.ErrSetup)
-		require.ErrorContains(t, b.Health(), "a handler holds 2 messages since 2000-01-01T00:00:00Z")
+		require.ErrorContains(t, b.Health(), "a handler has been holding 2 messages since 2000-01-01T00:00:00Z")
 		wait(20 * time.Minute)
 		require.NoError(t, b.Health())
 	})

@@ -46,7 +46,7 @@ func (s *heartbeatStore) Forget(ctx context.Context, key idempotency.Key) (bool,
 
 func TestHeartbeatsOfAPausedHandler(t *testing.T) {
 	t.Parallel()
-	const failureLine = "cannot note in the database"
+	const failureLine = "can't update the heartbeat"
 
 	// start pauses a handler during a long event, and returns just after the poll that notices it.
 	start := func(t *testing.T, store *heartbeatStore) (p *pausable, heartbeats func() int) {

@@ -176,7 +176,7 @@ func TestInstall(t *testing.T) {
 		err := r.Run(t.Context())
 
 		require.ErrorIs(t, err, idempotency.ErrSetup)
-		require.ErrorContains(t, err, `idempotency: Install: wrong setup: the router has no handler "create-lable"; it has ["create-label"]`)
+		require.ErrorContains(t, err, `idempotency: Install: wrong setup: the router has no handler named "create-lable" (its handlers are ["create-label"])`)
 	})
 
 	inBubble(t, "EndsRunIfTwoHandlersShareASubscriberID", func(t *testing.T) {
@@ -191,7 +191,7 @@ func TestInstall(t *testing.T) {
 		err = r.Run(t.Context())
 
 		require.ErrorIs(t, err, idempotency.ErrSetup)
-		require.ErrorContains(t, err, `handlers "create-label" and "notify" share subscriber ID "shipping" and would skip each other's events; give each its own with WithSubscriberPrefix, and keep an ID that has claims with WithSubscriberIDs`)
+		require.ErrorContains(t, err, `handlers "create-label" and "notify" share subscriber ID "shipping" and would skip each other's events; use WithSubscriberPrefix to give each handler its own ID, and WithSubscriberIDs to keep an ID that already has claims`)
 	})
 
 	// The retention of one would delete the claims of the other.
@@ -205,7 +205,7 @@ func TestInstall(t *testing.T) {
 		err := r.Run(t.Context())
 
 		require.ErrorIs(t, err, idempotency.ErrSetup)
-		require.ErrorContains(t, err, `handler "capture-payment" has two middlewares, and the options of one would be ignored; name the handlers of each in Install`)
+		require.ErrorContains(t, err, `two idempotency middlewares are installed on handler "capture-payment", so one middleware's options would be ignored; in each Install call, list only the handlers that the middleware should protect`)
 		require.NotContains(t, err.Error(), "create-label")
 	})
 
@@ -280,7 +280,7 @@ func TestInstall(t *testing.T) {
 
 		b.Install(r.Router)
 
-		require.Equal(t, []string{"error: Install has no effect after router.Run; call it before: <nil>"}, b.logs.All())
+		require.Equal(t, []string{"error: Install has no effect after router.Run; call Install before starting the router: <nil>"}, b.logs.All())
 	})
 
 	inBubble(t, "PassesMessagesOfTheForwarder", func(t *testing.T) {
@@ -390,7 +390,7 @@ func TestInstall(t *testing.T) {
 		require.Equal(t, []idempotency.Outcome{idempotency.Processed}, b.outcomes())
 		require.Empty(t, dead.uuids())
 		require.Len(t, b.logs.All(), 1)
-		require.Contains(t, b.logs.All()[0], "AckDeadline of watermill-sql")
+		require.Contains(t, b.logs.All()[0], "AckDeadline in watermill-sql")
 	})
 
 	inBubble(t, "EndsAHandlerThatNeverEnds", func(t *testing.T) {
@@ -437,7 +437,7 @@ func TestInstall(t *testing.T) {
 
 		r.start(t)
 
-		require.Equal(t, []string{"info: these handlers are left out, so they may process an event twice: send-mail"}, b.logs.All())
+		require.Equal(t, []string{"info: these handlers are left out of deduplication and may process an event twice: send-mail"}, b.logs.All())
 	})
 }
 

@@ -24,10 +24,10 @@ func TestKeys(t *testing.T) {
 			want    string
 		}{
 			"missing":       {nil, message.NewMessage("", []byte("x")), idempotency.ErrMissingKey, "the message has no UUID; set one in the producer or use WithKey"},
-			"empty":         {nil, order(""), idempotency.ErrInvalidKey, "it is empty"},
-			"too long":      {nil, order(strings.Repeat("x", idempotency.MaxEventIDLength+1)), idempotency.ErrInvalidKey, "it has 1025 bytes; the limit is 1024"},
-			"NUL":           {nil, order("a\x00b"), idempotency.ErrInvalidKey, "it contains a NUL byte"},
-			"not UTF-8":     {nil, order("a\xffb"), idempotency.ErrInvalidKey, "it is not valid UTF-8"},
+			"empty":         {nil, order(""), idempotency.ErrInvalidKey, "the value is empty"},
+			"too long":      {nil, order(strings.Repeat("x", idempotency.MaxEventIDLength+1)), idempotency.ErrInvalidKey, "the value is 1025 bytes long, but the limit is 1024"},
+			"NUL":           {nil, order("a\x00b"), idempotency.ErrInvalidKey, "the value contains a NUL byte"},
+			"not UTF-8":     {nil, order("a\xffb"), idempotency.ErrInvalidKey, "the value is not valid UTF-8"},
 			"func fails":    {func(*message.Message) (string, error) { return "1", errPaper }, order("1"), idempotency.ErrInvalidKey, "out of paper"},
 			"func panics":   {func(*message.Message) (string, error) { panic("boom") }, order("1"), idempotency.ErrInvalidKey, "panic: boom"},
 			"no metadata":   {idempotency.MetadataKey("id"), order("1"), idempotency.ErrMissingKey, `metadata "id" is not set; set it in the producer or use WithKey`},

@@ -41,7 +41,7 @@ func TestWithHandlers(t *testing.T) {
 
 		require.Len(t, b.store.Effects(), 2)
 		require.Equal(t, []int{2, 2}, []int{early, late})
-		require.Equal(t, []string{"info: these handlers are left out, so they may process an event twice: early-cache"}, b.logs.All())
+		require.Equal(t, []string{"info: these handlers are left out of deduplication and may process an event twice: early-cache"}, b.logs.All())
 	})
 
 	inBubble(t, "LogsThatItHasChosenNoHandler", func(t *testing.T) {
@@ -53,7 +53,7 @@ func TestWithHandlers(t *testing.T) {
 
 		r.publish(t, "orders", order("1"), order("2"))
 
-		require.Len(t, b.logs.With("no handler is protected"), 1)
+		require.Len(t, b.logs.With("none of the router's handlers is protected"), 1)
 	})
 
 	inBubble(t, "AppliesWithoutInstall", func(t *testing.T) {
@@ -133,12 +133,12 @@ func TestWithHandlers(t *testing.T) {
 		err := r.Run(t.Context())
 
 		require.ErrorIs(t, err, idempotency.ErrSetup)
-		require.ErrorContains(t, err, `WithHandlers leaves out handler "cache"`)
+		require.ErrorContains(t, err, `handler "cache" was passed to Install but is excluded by WithHandlers`)
 	})
 
 	inBubble(t, "RefusesNil", func(t *testing.T) {
 		_, err := idempotency.New(setup(t).store, idempotency.WithHandlers(nil))
 
-		require.ErrorContains(t, err, "WithHandlers: the function is nil")
+		require.ErrorContains(t, err, "WithHandlers: the function must not be nil")
 	})
 }

@@ -63,7 +63,7 @@ func TestWithObservers(t *testing.T) {
 	t.Run("RefusesNil", func(t *testing.T) {
 		t.Parallel()
 		_, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithObservers(nil))
-		require.ErrorContains(t, err, "WithObservers: a function is nil")
+		require.ErrorContains(t, err, "WithObservers: an observer must not be nil")
 	})
 }
 
@@ -100,7 +100,7 @@ func TestDeprecatedWithObserver(t *testing.T) {
 
 		require.Equal(t, audience{"traces"}, a)
 		require.Len(t, b.logs.All(), 1)
-		require.Contains(t, b.logs.All()[0], "error: one observer has replaced another, which gets no results; pass both to WithObservers")
+		require.Contains(t, b.logs.All()[0], "error: one observer has replaced another, which gets no results; only the last WithObserver option takes effect, so pass all your observers to WithObservers")
 		require.Contains(t, idempotency.WiringMistakes(), "one observer has replaced another, which gets no results")
 	})
 }

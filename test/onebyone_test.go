@@ -22,8 +22,8 @@ func TestEventsOneByOne(t *testing.T) {
 		store  func(b *batching) idempotency.Store
 		reason string
 	}{
-		"Wrapper":  {func(b *batching) idempotency.Store { return struct{ idempotency.Store }{b.mem} }, "has no ClaimBatch of its own"},
-		"Embedder": {func(b *batching) idempotency.Store { return &faultyStore{MemStore: b.mem} }, "has no ClaimBatch of its own"},
+		"Wrapper":  {func(b *batching) idempotency.Store { return struct{ idempotency.Store }{b.mem} }, "doesn't implement ClaimBatch directly"},
+		"Embedder": {func(b *batching) idempotency.Store { return &faultyStore{MemStore: b.mem} }, "doesn't implement ClaimBatch directly"},
 		"Refusal": {func(b *batching) idempotency.Store {
 			b.store.claimBatch = func(context.Context, []idempotency.Claim) (idempotency.Tx, []*idempotency.Record, error) {
 				return nil, nil, fmt.Errorf("%w: shards", errors.ErrUnsupported)
@@ -52,7 +52,7 @@ func TestEventsOneByOne(t *testing.T) {
 		pause    time.Duration
 		reason   string
 	}{
-		"Subscriber":   {false, step, "its subscriber delivers too few at once"},
+		"Subscriber":   {false, step, "the subscriber isn't delivering enough messages at once"},
 		"OneKey":       {true, step, "use AddOrderedBatchHandler"},
 		"NotAtLowRate": {true, 10 * step, ""},
 	} {

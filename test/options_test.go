@@ -30,26 +30,26 @@ func TestNew(t *testing.T) {
 		)
 
 		require.EqualError(t, err, strings.Join([]string{
-			"idempotency: New: WithSubscriberID: it has 256 bytes; the limit is 255",
-			"WithSubscriberPrefix: it is not valid UTF-8",
-			"WithSubscriberPrefix has no effect with WithSubscriberID; remove one",
-			"WithKey: the function is nil",
-			"WithRetention: the duration must be at least a second; give it a unit, such as 30*24*time.Hour",
+			"idempotency: New: WithSubscriberID: the value is 256 bytes long, but the limit is 255",
+			"WithSubscriberPrefix: the value is not valid UTF-8",
+			"WithSubscriberPrefix can't be combined with WithSubscriberID, which sets the full subscriber ID; remove one of the two options",
+			"WithKey: the function must not be nil",
+			"WithRetention: the duration must be at least one second; check that it includes a unit, as in 30*24*time.Hour",
 			"WithReplayHorizon: the duration must be positive",
-			"WithReplayHorizon: the function is nil",
-			"WithRetries: -1 is negative",
+			"WithReplayHorizon: the time function must not be nil",
+			"WithRetries: the number of retries must not be negative, got -1",
 			"WithMaxHold: the duration must be positive",
-			"WithLogger: the logger is nil; use watermill.NopLogger{} for silence",
+			"WithLogger: the logger must not be nil; pass watermill.NopLogger{} to disable logging",
 		}, "\n"))
 	})
 
 	t.Run("Refuses", func(t *testing.T) {
 		t.Parallel()
 		for want, options := range map[string][]idempotency.Option{
-			"an option is nil":              {nil},
-			"WithSubscriberID: it is empty": {idempotency.WithSubscriberID("")},
-			"it contains a NUL byte":        {idempotency.WithSubscriberID("a\x00")},
-			"would be processed twice; raise WithRetention": {
+			"options must not be nil":              {nil},
+			"WithSubscriberID: the value is empty": {idempotency.WithSubscriberID("")},
+			"the value contains a NUL byte":        {idempotency.WithSubscriberID("a\x00")},
+			"could be processed twice; increase WithRetention": {
 				idempotency.WithRetention(time.Hour), idempotency.WithReplayHorizon(2*time.Hour, idempotency.EventTime),
 			},
 		} {
@@ -57,6 +57,6 @@ func TestNew(t *testing.T) {
 			require.ErrorContains(t, err, want)
 		}
 		_, err := idempotency.New(nil)
-		require.ErrorContains(t, err, "the store is nil")
+		require.ErrorContains(t, err, "the store must not be nil")
 	})
 }

@@ -41,7 +41,7 @@ func TestHold(t *testing.T) {
 			require.Equal(t, []string{"label for 1"}, b.store.Effects())
 			require.Equal(t, []string{
 				"error: messages wait for the database or another service: transaction was rolled back: database is down",
-				"info: no message waits for the database or another service any more",
+				"info: no message waits for the database or another service any longer",
 			}, b.logs.All())
 			results := b.observed()
 			require.Equal(t, len(results), results[len(results)-1].Attempt)
@@ -116,7 +116,7 @@ func TestHold(t *testing.T) {
 			require.False(t, msg.Ack(), "it is nacked")
 		}
 		require.Equal(t, []string{
-			"error: messages wait for a correct setup: idempotency: no transaction in context of type fmt.Stringer; this store's handlers get a *idempotencytest.MemTx",
+			"error: messages wait for a correct setup: idempotency: no transaction in context of type fmt.Stringer; this store's transactions have type *idempotencytest.MemTx",
 		}, b.logs.All())
 	})
 
@@ -127,7 +127,7 @@ func TestHold(t *testing.T) {
 
 		require.NoError(t, err)
 		require.False(t, msg.Ack(), "it is nacked")
-		require.Equal(t, "error: messages wait for a correct setup: wrong setup: the handler has no subscriber ID, because it runs without a router; use WithSubscriberID", b.logs.All()[0])
+		require.Equal(t, "error: messages wait for a correct setup: wrong setup: the handler has no subscriber ID because it's running without a router; set the ID with WithSubscriberID", b.logs.All()[0])
 	})
 
 	inBubble(t, "LogsAMistakeDuringAnOutage", func(t *testing.T) {
@@ -165,7 +165,7 @@ func TestHandlerErrors(t *testing.T) {
 		require.Equal(t, []idempotency.Outcome{idempotency.Retried, idempotency.Retried, idempotency.Retried, idempotency.Failed}, b.outcomes())
 		require.Equal(t, []string{
 			"info: handler failed; retrying", "info: handler failed; retrying", "info: handler failed; retrying",
-			"error: event failed; a dead-letter queue takes it, or else the broker redelivers it: " + errPaper.Error(),
+			"error: event failed; a dead-letter queue takes it if you have one, and otherwise the broker will redeliver it: " + errPaper.Error(),
 		}, b.logs.All())
 	})
 

@@ -115,7 +115,7 @@ func TestProduced(t *testing.T) {
 		wait(2 * time.Minute)
 
 		require.Equal(t, []int{500, 500, 200}, batches)
-		require.Equal(t, []string{"error: published messages are still stored; trying to delete them until it succeeds: database is down"}, b.logs.All())
+		require.Equal(t, []string{"error: published messages are still stored because they couldn't be deleted from the database; retrying until the deletion succeeds: database is down"}, b.logs.All())
 	})
 
 	inBubble(t, "AreNotReturnedToADuplicateThatReadThemBeforeTheyWereDeleted", func(t *testing.T) {
@@ -189,14 +189,14 @@ func TestProduced(t *testing.T) {
 		bigHeader := label("1")
 		bigHeader.Metadata.Set("x", strings.Repeat("x", 64<<20))
 		for want, produced := range map[string][]*message.Message{
-			"handler returned a nil message (number 1)":                    {label("1"), nil},
-			"handler returned 10001 messages; the limit is 10000":          slices.Repeat([]*message.Message{label("1")}, 10_001),
-			"handler returned 67108865 bytes; the limit is 67108864":       {message.NewMessage("1", bytes.Repeat([]byte("x"), 64<<20+1))},
-			"handler returned 67108870 bytes":                              {bigHeader},
-			"UUID of returned message 0: it has 256 bytes":                 {label(strings.Repeat("x", 256))},
-			"UUID of returned message 0: it contains a NUL byte":           {label("a\x00")},
-			"returned messages 0 and 2 have the same event ID \"1\"":       {copied("a"), label("b"), copied("c")},
-			"returned messages 0 and 1 have the same event ID \"label\", ": {label("label"), label("label")},
+			"handler returned a nil message at index 1":                                    {label("1"), nil},
+			"handler returned 10001 messages, but the limit is 10000":                      slices.Repeat([]*message.Message{label("1")}, 10_001),
+			"handler returned messages totaling 67108865 bytes, but the limit is 67108864": {message.NewMessage("1", bytes.Repeat([]byte("x"), 64<<20+1))},
+			"handler returned messages totaling 67108870 bytes":                            {bigHeader},
+			"returned message 0 has an invalid UUID: the value is 256 bytes long":          {label(strings.Repeat("x", 256))},
+			"returned message 0 has an invalid UUID: the value contains a NUL byte":        {label("a\x00")},
+			"returned messages 0 and 2 have the same event ID \"1\"":                       {copied("a"), label("b"), copied("c")},
+			"returned messages 0 and 1 have the same event ID \"label\", ":                 {label("label"), label("label")},
 		} {
 			b := setup(t, subscriber, idempotency.WithRetries(0))
 

@@ -60,7 +60,7 @@ func TestPublishing(t *testing.T) {
 		require.Len(t, labels.uuids(), 10)
 		require.Len(t, b.observed(), 10, "one delivery each")
 		require.Empty(t, dead.uuids())
-		require.Equal(t, []string{"error: messages wait for a publisher: database is down", "info: no message waits for a publisher any more"}, b.logs.All())
+		require.Equal(t, []string{"error: messages wait for a publisher: database is down", "info: no message waits for a publisher any longer"}, b.logs.All())
 		require.Zero(t, unpublished(t, b))
 	})
 
@@ -95,7 +95,7 @@ func TestPublishing(t *testing.T) {
 		wait(2 * time.Minute)
 
 		require.Equal(t, []string{"uuid of 1"}, dead.uuids())
-		require.Contains(t, dead.messages[0].Metadata["reason_poisoned"], "produced messages cannot be published: message was too large; they stay stored")
+		require.Contains(t, dead.messages[0].Metadata["reason_poisoned"], "produced messages cannot be published: message was too large; the messages are still in the database")
 		require.Equal(t, 1, unpublished(t, b))
 		labels.publish = nil
 		r.publish(t, "orders", order("2"))
@@ -133,7 +133,7 @@ func TestPublishing(t *testing.T) {
 		r.publish(t, "orders", order("1"))
 
 		require.Len(t, dead.uuids(), 1)
-		require.Contains(t, dead.messages[0].Metadata["reason_poisoned"], "the handler has no publisher any more")
+		require.Contains(t, dead.messages[0].Metadata["reason_poisoned"], "the handler no longer has a publisher")
 		require.Len(t, b.stored(t), 1)
 	})
 
@@ -152,7 +152,7 @@ func TestPublishing(t *testing.T) {
 		r.publish(t, "orders", order("1"))
 		wait(4 * time.Second)
 		require.Empty(t, b.store.Effects())
-		require.Contains(t, b.logs.All()[0], `handler "create-label" returned messages but has no publisher; use router.AddHandler`)
+		require.Contains(t, b.logs.All()[0], `handler "create-label" returned messages but has no publisher; register the handler with router.AddHandler`)
 
 		wait(time.Minute)
 		require.Len(t, b.store.Effects(), 1)
@@ -181,7 +181,7 @@ func TestPublishing(t *testing.T) {
 		r.publish(t, "orders", order("1"))
 
 		require.Len(t, dead.uuids(), 1)
-		require.Contains(t, dead.messages[0].Metadata["reason_poisoned"], `handler returned its own event "1" to its own topic, where it would be skipped as a duplicate`)
+		require.Contains(t, dead.messages[0].Metadata["reason_poisoned"], `handler returned a message with the same event ID ("1") and topic as the incoming event, so the message would be skipped as a duplicate`)
 	})
 
 	// The first message of this instance takes longer than the broker waits.
@@ -308,7 +308,7 @@ func TestPublishing(t *testing.T) {
 			}
 		}
 		require.Len(t, orphans, 1)
-		require.Contains(t, orphans[0], `event "create-invoices/1": no handler of this process`)
+		require.Contains(t, orphans[0], `event "create-invoices/1": no handler in this process`)
 	})
 
 	// left returns what a handler publishes after an instance has died that left a message behind.

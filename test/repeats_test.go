@@ -103,8 +103,8 @@ func TestIgnoredFieldsReportMistakes(t *testing.T) {
 	t.Parallel()
 	_, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithIgnoredFields(""), idempotency.WithFingerprint(nil))
 
-	require.ErrorContains(t, err, "a path is empty")
-	require.ErrorContains(t, err, "no effect with WithFingerprint")
+	require.ErrorContains(t, err, "path must not be empty")
+	require.ErrorContains(t, err, "no effect when WithFingerprint is set")
 }
 
 // structured returns a CloudEvent in structured mode, with more members.

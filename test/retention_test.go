@@ -155,9 +155,9 @@ func TestReplayHorizon(t *testing.T) {
 		}{
 			"young":       {placedAt(now.Add(-59 * time.Minute)), ""},
 			"clock ahead": {placedAt(now.Add(time.Minute)), ""},
-			"old":         {placedAt(now.Add(-61 * time.Minute)), "it happened 1h1m0s ago; the limit is 1h0m0s"},
-			"no time":     {order("1"), `its time is unknown: metadata "placed_at" is not set`},
-			"bad time":    {badTime, "its time is unknown: parsing time"},
+			"old":         {placedAt(now.Add(-61 * time.Minute)), "it happened 1h1m0s ago, but the limit is 1h0m0s"},
+			"no time":     {order("1"), `its time is unknown, so it's assumed to be too old: metadata "placed_at" is not set`},
+			"bad time":    {badTime, "its time is unknown, so it's assumed to be too old: parsing time"},
 		} {
 			b := setup(t, subscriber, horizon)
 

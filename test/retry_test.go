@@ -80,7 +80,7 @@ func TestOuterRetryKeepsItsAttemptsAndLogsOneError(t *testing.T) {
 		require.Len(t, dead.uuids(), 1)
 		require.Equal(t, 10, attempts)
 		require.Len(t, b.logs.With("error: "), 1)
-		require.Len(t, b.logs.With("info: ", "other middleware retries it"), 9)
+		require.Len(t, b.logs.With("info: ", "other middleware was retrying it"), 9)
 	})
 }
 
@@ -98,8 +98,8 @@ func TestOuterRetryGetsAdviceOnlyIfTheAttemptsMultiply(t *testing.T) {
 			r.publish(t, "orders", order("1"))
 			wait(time.Minute)
 
-			require.Len(t, b.logs.With("other middleware retries it"), 1)
-			require.Len(t, b.logs.With("WithRetries(0) keeps the attempts from multiplying"), retries)
+			require.Len(t, b.logs.With("other middleware was retrying it"), 1)
+			require.Len(t, b.logs.With("use WithRetries(0) so that this library doesn't add its own retries"), retries)
 		})
 	}
 }

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	cutShort = "so work may be missing"
+	cutShort = "so some of its work may be missing"
 	// A handler that takes inGrace just finishes after a shutdown, and one that takes tooSlow does not.
 	inGrace, tooSlow = 2900 * time.Millisecond, 3100 * time.Millisecond
 )

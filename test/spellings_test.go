@@ -29,7 +29,7 @@ func TestTimeSpellings(t *testing.T) {
 		}
 		for want, values := range map[string][]string{
 			"has no time zone": {"2026-02-03T04:05:00", "2026-02-03 04:05:00.123", "2026-02-03", "20260203T040500"},
-			"write RFC 3339":   {"", "03/02/2026", "1770091500", "2026-02-30 04:05:00Z", "2026-02-03 04:05:00 CST", "2026-02-03 04:05:00 GMT+1"},
+			"use RFC 3339":     {"", "03/02/2026", "1770091500", "2026-02-30 04:05:00Z", "2026-02-03 04:05:00 CST", "2026-02-03 04:05:00 GMT+1"},
 		} {
 			for _, value := range values {
 				_, err := read(withMetadata("", "ce_time", value), "1")

@@ -122,7 +122,7 @@ func TestOneByOneVariable(t *testing.T) {
 
 		require.Len(t, b.logs.Suspects(), 4)
 		require.Len(t, b.logs.With("messages wait for their handler", "event_id=2"), 1)
-		require.Len(t, b.logs.With("remove IDEMPOTENCY_ONE_BY_ONE"), 1)
+		require.Len(t, b.logs.With("IDEMPOTENCY_ONE_BY_ONE is set", "unset the variable"), 1)
 	})
 }
 

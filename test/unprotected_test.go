@@ -50,7 +50,7 @@ func TestUnusedID(t *testing.T) {
 				return
 			}
 			require.Len(t, b.logs.All(), 1)
-			require.Contains(t, b.logs.All()[0], "set WithKey("+test.wantKey+")")
+			require.Contains(t, b.logs.All()[0], "use WithKey("+test.wantKey+")")
 		})
 	}
 
@@ -84,8 +84,8 @@ func TestUnusedIDOfALaterPayload(t *testing.T) {
 		option        idempotency.Option
 		payload, want string
 	}{
-		"default key": {subscriber, event, "set WithKey(CloudEventKey)"},
-		"BOM":         {cloudEventFirst, eventWithBOM, "remove the mark in the producer"},
+		"default key": {subscriber, event, "use WithKey(CloudEventKey)"},
+		"BOM":         {cloudEventFirst, eventWithBOM, "remove the byte order mark in the producer"},
 
 		"no BOM":               {cloudEventFirst, event, ""},
 		"BOM, other JSON":      {cloudEventFirst, "\ufeff{}", ""},

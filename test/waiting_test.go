@@ -65,7 +65,7 @@ func TestSelfWait(t *testing.T) {
 	t.Run("IsLoggedOnce", func(t *testing.T) {
 		t.Parallel()
 		store := &selfWaitStore{MemStore: idempotencytest.NewMemStore(), healthy: 2}
-		require.Equal(t, []string{"error: handler waits for itself: waits for a lock"}, handle(t, store, time.Minute))
+		require.Equal(t, []string{"error: handler waits for itself; either it needs a lock that its own transaction is holding, or the connection pool is exhausted: waits for a lock"}, handle(t, store, time.Minute))
 		require.Equal(t, 3, store.looks)
 	})
 
@@ -93,8 +93,8 @@ func TestNoProgress(t *testing.T) {
 		require.Equal(t, []idempotency.Outcome{idempotency.Retried, idempotency.Processed}, b.outcomes())
 		require.Equal(t, began, b.observed()[0].ReceivedAt)
 		require.Equal(t, []string{
-			"error: messages wait for another delivery of the same event, or for a connection: it takes longer than 1m0s",
-			"info: no message waits for another delivery of the same event, or for a connection any more",
+			"error: messages wait for another delivery of the same event, or for a connection: the wait has lasted more than 1m0s",
+			"info: no message waits for another delivery of the same event, or for a connection any longer",
 		}, b.logs.All())
 	})
 
@@ -112,10 +112,10 @@ func TestNoProgress(t *testing.T) {
 		wait(10 * time.Minute)
 
 		require.Equal(t, []string{
-			`error: messages wait for their handler "shop.shipping": it takes longer than 1m0s`,
-			`error: messages wait for their handler "shop.billing": it takes longer than 1m0s`,
-			`info: no message waits for their handler "shop.shipping" any more`,
-			`info: no message waits for their handler "shop.billing" any more`,
+			`error: messages wait for their handler "shop.shipping": the wait has lasted more than 1m0s`,
+			`error: messages wait for their handler "shop.billing": the wait has lasted more than 1m0s`,
+			`info: no message waits for their handler "shop.shipping" any longer`,
+			`info: no message waits for their handler "shop.billing" any longer`,
 		}, b.logs.All())
 	})
 
@@ -140,7 +140,7 @@ func TestNoProgress(t *testing.T) {
 		require.Equal(t, []string{"label for 1"}, b.store.Effects())
 		require.Len(t, b.logs.All(), 1)
 		require.Contains(t, b.logs.All()[0], "info: event arrived again while its handler was running")
-		require.Contains(t, b.logs.All()[0], "MaxIdleTime of watermill-redisstream")
+		require.Contains(t, b.logs.All()[0], "MaxIdleTime in watermill-redisstream")
 	})
 
 	inBubble(t, "IsLoggedForAnEventThatTheHandlerNacksEachTime", func(t *testing.T) {
@@ -154,7 +154,7 @@ func TestNoProgress(t *testing.T) {
 			wait(time.Minute)
 		}
 
-		require.Equal(t, []string{"error: event goes back to the broker each time: the handler nacked the message"}, b.logs.All())
+		require.Equal(t, []string{"error: event goes back to the broker each time it's delivered, and never completes: the handler nacked the message"}, b.logs.All())
 	})
 
 	inBubble(t, "IsLoggedWithEachReason", func(t *testing.T) {
@@ -192,7 +192,7 @@ func TestNoProgress(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []string{
 			"error: messages wait for the database or another service: database is down",
-			"info: no message waits for the database or another service any more",
+			"info: no message waits for the database or another service any longer",
 		}, b.logs.All())
 	})
 }

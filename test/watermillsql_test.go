@@ -60,7 +60,7 @@ func TestTransactionOfWatermillSQL(t *testing.T) {
 
 		require.NoError(t, err)
 		require.ErrorIs(t, b.observed()[0].Err, idempotency.ErrNoTx)
-		require.ErrorContains(t, b.observed()[0].Err, "the handler uses the transaction of watermill-sql's subscriber")
+		require.ErrorContains(t, b.observed()[0].Err, "the handler is using the watermill-sql subscriber's transaction")
 	})
 }
 
