@@ -25,7 +25,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
-const tableCure = "store that state in a table as part of the handler's transaction (a crash loses it even if you use AfterCommit)"
+const tableCure = "store that state in a table as part of the handler's transaction (a crash loses in-memory state even if you use AfterCommit)"
 
 func TestCountInMemoryIsCuredByATable(t *testing.T) {
 	t.Parallel()
@@ -58,7 +58,7 @@ func TestLossAtTheCommitNamesBothCauses(t *testing.T) {
 	lost := find(t, 2, counting(inMemory, at(2, returnMessage)))
 	doubled := find(t, 2, counting(inMemory, at(1, returnMessage)))
 
-	require.Contains(t, lost, "anything the service sends later")
+	require.Contains(t, lost, "if the service sends the missing output after the commit")
 	require.Contains(t, lost, tableCure)
 	require.Contains(t, doubled, tableCure)
 	require.NotContains(t, doubled, "return the message")

@@ -288,7 +288,7 @@ func TestReturnedDelayWithBinaryMetadataFailsBeforeTheCommit(t *testing.T) {
 		return []*message.Message{msg}, nil
 	}, nil)
 
-	require.ErrorContains(t, err, "not UTF-8")
+	require.ErrorContains(t, err, "isn't valid UTF-8")
 	require.Zero(t, s.count(t, "idempotency_claim"))
 }
 

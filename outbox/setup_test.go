@@ -35,7 +35,7 @@ func TestMigrateInManyInstances(t *testing.T) {
 func TestNewFindsMistakes(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct{ mistake, text string }{
-		"no table":        {"drop table {table}", "run Migrate"},
+		"no table":        {"drop table {table}", "run outbox.Migrate"},
 		"another table":   {"alter table {table} rename metadata to headers", "metadata"},
 		"unlogged table":  {"alter table {table} set unlogged", "set logged"},
 		"a check refuses": {"alter table {table} add check (uuid = '')", "check"},

@@ -131,7 +131,7 @@ func TestEventThatSharesAHealthyCallIsNotParked(t *testing.T) {
 
 		s.awaitEffects("ship", "a1")
 		require.Zero(t, charges.Load())
-		require.Empty(t, s.log.With("may still be making it"))
+		require.Empty(t, s.log.With("may still be making this call"))
 	})
 }
 

@@ -39,7 +39,7 @@ func TestRetryWaitsUntilItsCommittedClaimIsDeleted(t *testing.T) {
 		<-time.After(8 * time.Second)
 		s.exec("drop function %s.fail cascade")
 
-		require.Contains(t, s.awaitParked(parking.Stuck)[0].Error, "a replay repeats what the handler wrote")
+		require.Contains(t, s.awaitParked(parking.Stuck)[0].Error, "replaying the event will repeat the writes that the handler already committed")
 		s.awaitEffects("ship", "a1")
 	})
 }

@@ -89,7 +89,7 @@ func TestHealthReportsAnExhaustedPool(t *testing.T) {
 
 		in.offer("a1")
 
-		require.ErrorContains(t, in.awaitHeld(), "no connection became free")
+		require.ErrorContains(t, in.awaitHeld(), "waiting for a free database connection")
 		in.stop()
 		await.Value(t, nil, in.Health)
 	})
@@ -109,7 +109,7 @@ func TestHealthReportsFullParking(t *testing.T) {
 
 		held := in.offer("b1")
 
-		require.Regexp(t, `handler "ship" holds 1 message .* waiting for room to park more events`, in.awaitHeld())
+		require.Regexp(t, `handler "ship" has been holding 1 message .* waiting for room to park more events`, in.awaitHeld())
 		s.isFixed.Store(true)
 		await.Receive(t, held.Acked())
 		require.NoError(t, in.Health())

@@ -67,12 +67,12 @@ func TestWrongNamesEndTheStart(t *testing.T) {
 		// ids has the ID of each handler. A handler without one does not park.
 		ids map[string]string
 	}{
-		`but "other" in WithSubscriberID;`:  {idempotency.WithSubscriberID("other"), map[string]string{"create": "label"}},
-		`but "other" in WithSubscriberIDs;`: {idempotency.WithSubscriberIDs(map[string]string{"create": "other"}), map[string]string{"create": "label"}},
-		`WithSubscriberPrefix sets "shop."`: {idempotency.WithSubscriberPrefix("shop."), map[string]string{"create": "label"}},
-		`"create" and "mail" share`:         {idempotency.WithRetries(0), map[string]string{"create": "label", "mail": "label"}},
-		`"create" and "label" share`:        {idempotency.WithRetries(0), map[string]string{"create": "label", "label": ""}},
-		"contains a NUL":                    {idempotency.WithRetries(0), map[string]string{"create": "\x00"}},
+		`but "other" in WithSubscriberID;`:                 {idempotency.WithSubscriberID("other"), map[string]string{"create": "label"}},
+		`but "other" in WithSubscriberIDs;`:                {idempotency.WithSubscriberIDs(map[string]string{"create": "other"}), map[string]string{"create": "label"}},
+		`WithSubscriberPrefix requires the prefix "shop."`: {idempotency.WithSubscriberPrefix("shop."), map[string]string{"create": "label"}},
+		`"create" and "mail" share`:                        {idempotency.WithRetries(0), map[string]string{"create": "label", "mail": "label"}},
+		`"create" and "label" share`:                       {idempotency.WithRetries(0), map[string]string{"create": "label", "label": ""}},
+		"contains a NUL":                                   {idempotency.WithRetries(0), map[string]string{"create": "\x00"}},
 	} {
 		t.Run(text, func(t *testing.T) {
 			t.Parallel()

@@ -198,7 +198,7 @@ func TestRefusedMessagesLeaveTheirKeyOpen(t *testing.T) {
 			s.retry(e)
 		}
 
-		require.Contains(t, s.awaitParked(stuck...)[0].Error, "claim is gone")
+		require.Contains(t, s.awaitParked(stuck...)[0].Error, "claim no longer exists")
 		s.awaitEffects("ship", "a1 a3")
 	})
 }
@@ -296,7 +296,7 @@ func TestCorrectionBecomesAConflictIfTheFirstContentSucceeds(t *testing.T) {
 		s.exec("delete from %s.idempotency_claim")
 		s.retry(conflict)
 
-		s.log.Await(t, "claim is gone")
+		s.log.Await(t, "claim no longer exists")
 		s.awaitEffects("ship", "a1 a2")
 	})
 }

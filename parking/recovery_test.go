@@ -289,7 +289,7 @@ func TestRetryDoesNotWaitForACallThatIsUnderWay(t *testing.T) {
 		})
 
 		s.awaitEffects("ship", "b1")
-		require.Contains(t, s.awaitParked(parking.Unavailable)[0].Error, "may still be making it")
+		require.Contains(t, s.awaitParked(parking.Unavailable)[0].Error, "may still be making this call")
 		require.Empty(t, s.log.With("messages wait"), "the retry waited in place")
 
 		_, err := s.store.AnswerCall(t.Context(), id, []byte(`"paid"`))

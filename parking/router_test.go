@@ -139,7 +139,7 @@ func TestMiddlewareOnAnotherStoreHoldsMessages(t *testing.T) {
 		in := s.start(s.failing("", nil))
 
 		held := in.ship.offer("a1")
-		s.log.Await(t, "have different stores")
+		s.log.Await(t, "use different stores")
 		in.stop()
 
 		await.Receive(t, held.Nacked())

@@ -47,7 +47,7 @@ func TestEventThatKeepsKillingItsProcessWaitsForAPerson(t *testing.T) {
 
 		s.start(s.failing("", nil))
 
-		s.log.Await(t, "level=ERROR", "may crash the process", "or the database", "event_id=a1")
+		s.log.Await(t, "level=ERROR", "is crashing the process", "or the results couldn't be saved", "event_id=a1")
 		s.retry(s.awaitParked(parking.Stuck, parking.Behind)[0])
 		s.awaitEffects("ship", "a1 a2")
 	})
@@ -193,7 +193,7 @@ func TestHandlersThatShareANameLoseNothing(t *testing.T) {
 
 		s.awaitEffects("ship", "a1 a2")
 		s.awaitEffects("bill", "a1 a2")
-		s.log.Await(t, "level=ERROR", "its own name")
+		s.log.Await(t, "level=ERROR", "pass a unique name")
 	})
 }
 
@@ -207,7 +207,7 @@ func TestAnotherServiceWithTheSameNameLeavesEventsAlone(t *testing.T) {
 			router.AddConsumerHandler("other", "orders", s.lot().Subscriber("ship", newFeed(t)), func(msg *message.Message) error { return s.write("other", msg) })
 		})
 
-		s.log.Await(t, "level=ERROR", "its own name")
+		s.log.Await(t, "level=ERROR", "pass a unique name")
 
 		stop()
 		s.start(s.failing("", nil))

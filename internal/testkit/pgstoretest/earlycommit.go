@@ -138,7 +138,7 @@ func testEarlyCommitAndOutage(t *testing.T, open Open) {
 			err := e.deliver(ctx, commitAndFail)
 
 			require.ErrorIs(t, err, fault.ErrHalfDone)
-			require.ErrorContains(t, err, "delete its claim with Forget")
+			require.ErrorContains(t, err, "call Forget or run idempotency forget before replaying")
 
 			e.execute(t, "drop trigger fail on {schema}.idempotency_claim")
 			e.requireHalfDone(t, e.deliver(t.Context(), nil))
@@ -146,13 +146,13 @@ func testEarlyCommitAndOutage(t *testing.T, open Open) {
 		"DoesNotWaitForATrigger": func(t *testing.T, e *earlyCommit) {
 			e.failDeletions(t, "raise_exception")
 
-			require.ErrorContains(t, e.deliver(t.Context(), commitAndFail), "delete its claim with Forget")
+			require.ErrorContains(t, e.deliver(t.Context(), commitAndFail), "call Forget or run idempotency forget before replaying")
 			require.Empty(t, e.log.With("messages wait"))
 		},
 		"DoesNotWaitForAPrivilege": func(t *testing.T, e *earlyCommit) {
 			e.failDeletions(t, "insufficient_privilege")
 
-			require.ErrorContains(t, e.deliver(t.Context(), commitAndFail), "delete its claim with Forget")
+			require.ErrorContains(t, e.deliver(t.Context(), commitAndFail), "call Forget or run idempotency forget before replaying")
 			require.Empty(t, e.log.With("messages wait"))
 		},
 	} {

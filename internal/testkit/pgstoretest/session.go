@@ -163,7 +163,7 @@ func testSelfWait(t *testing.T, open Open) {
 	awaitLock(second)
 	err := look(t.Context())
 
-	require.ErrorContains(t, err, fmt.Sprintf("%q waits for a lock", second))
+	require.ErrorContains(t, err, fmt.Sprintf("%q is waiting for a lock", second))
 	require.ErrorContains(t, err, fmt.Sprintf("whose last statement was %q", insert))
 	cancel()
 	<-ended
