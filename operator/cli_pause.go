@@ -45,7 +45,7 @@ func (c *cli) runPause(ctx context.Context, req changeRequest) error {
 	notice := "The handler has stopped. Make sure that every instance uses WithPause, " +
 		"because an idle instance without it can't be detected and would still process its next event."
 	if paused.LastProcessed.IsZero() {
-		notice = "Can't confirm that a handler has stopped, " +
+		notice = "Can't confirm that the pause has taken effect, " +
 			"because no processed events were found for this subscriber ID. " +
 			`Unless the handler is new, run "idempotency status" to check the ID.`
 	}

@@ -112,7 +112,7 @@ func parkedEventsTable(events []parkedEvent) *textTable {
 }
 
 func uncertainCallsTable(calls []call) *textTable {
-	table := newTextTable("UNCERTAIN CALL", "OPERATION KEY", "BEGUN", "REQUEST")
+	table := newTextTable("UNCERTAIN CALL", "OPERATION KEY", "STARTED", "REQUEST")
 	for _, c := range calls {
 		table.addRow(display.Line(c.Name), display.Line(c.Key), display.Ago(c.BegunAt), display.Line(string(c.Request)))
 	}
@@ -207,7 +207,7 @@ func (p printer) printPartialMatches(matches *partialMatches) error {
 		claims.addRow(display.Line(claim.EventID), display.Line(claim.SubscriberID), state)
 	}
 
-	calls := newTextTable("MATCHING CALL", "BEGUN", "STATE")
+	calls := newTextTable("MATCHING CALL", "STARTED", "STATE")
 	for _, c := range matches.Calls.Found {
 		state := "no response"
 		if c.IsAnswered {

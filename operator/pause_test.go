@@ -29,8 +29,8 @@ func TestPauseOfANewHandlerReportsNoStop(t *testing.T) {
 
 	out := s.run(t, "pause", "label")
 
-	require.Regexp(t, "(?s)The pause is stored.*Can't confirm that a handler has stopped", out)
-	require.NotContains(t, out, "The handler has stopped")
+	require.Regexp(t, "(?s)The pause is stored.*Can't confirm that the pause has taken effect", out)
+	require.NotContains(t, out, "has stopped")
 }
 
 func TestLongPauseNeedsAPerson(t *testing.T) {

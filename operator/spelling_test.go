@@ -65,7 +65,7 @@ func TestMistypedPauseCanBeTakenBack(t *testing.T) {
 	out := s.run(t, "pause", "--yes", label+"\r")
 
 	require.Contains(t, out, fmt.Sprintf("Did you mean %q?", label))
-	require.NotRegexp(t, "The handler has stopped|will stop the handler", out)
+	require.NotRegexp(t, "has stopped|will stop the handler", out)
 	require.Contains(t, s.run(t, "status"), "No processed events were found for this subscriber ID")
 
 	s.takeBack(t, out)
