@@ -84,7 +84,7 @@ groups:
       description: |-
         The handler has been paused for more than an hour.
 
-        Impact: The handler isn't processing new events or retrying parked ones, and the broker may delete events that wait too long. If the service has restarted, any unpublished messages that the handler returned are waiting too.
+        Impact: The handler isn't processing new events or retrying parked ones, and the broker may delete events that wait too long. Any outgoing messages that the handler left unpublished before a restart won't be sent until it resumes.
 
         1. Run `idempotency changes SUBSCRIBER` to see who paused the handler, and ask whether they've finished. Replace SUBSCRIBER with this alert's `subscriber` label.
         2. If they have, run `idempotency resume SUBSCRIBER`.
@@ -194,7 +194,7 @@ groups:
 
         Impact: The message is being held unacked, and is blocking the messages behind it at the broker.
 
-        1. To free up space, find the largest group of parked events in the library's web UI, fix their error and retry the group.
+        1. To free up space, find the error with the most parked events in the library's web UI, fix its cause and retry that group.
         2. If that isn't enough, check the logs to see which limit was reached, and raise `parking.WithLimit` or `parking.WithKeyLimit`. On MySQL, a single message is also limited to half of `max_allowed_packet`.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkingfull
   - alert: IdempotencyConflict
@@ -261,7 +261,7 @@ groups:
     labels:
       severity: critical
     annotations:
-      summary: "{{ $labels.job }}: messages returned by handler {{ $labels.subscriber }} are still unpublished after {{ $value | humanizeDuration }}"
+      summary: "{{ $labels.job }}: outgoing messages from handler {{ $labels.subscriber }} are still unpublished after {{ $value | humanizeDuration }}"
       description: |-
         Outgoing messages that the handler returned more than 30 minutes ago still haven't been published.
 
@@ -330,7 +330,7 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: the service can't read the delayed messages in outbox {{ $labels.outbox }}"
       description: |-
-        The service hasn't been able to read the outbox's delayed messages table for 5 minutes. The table has the outbox's name followed by `_delayed`.
+        The service hasn't been able to read the outbox's delayed messages table for 5 minutes. The table's name is the outbox's name followed by `_delayed`.
 
         Impact: Delayed messages may be stuck, and `IdempotencyDelayedMessagesOverdue` won't fire if they are.
 
@@ -431,7 +431,7 @@ groups:
 
         Impact: The affected instances may have stopped processing events. They'll resume on their own once they can reach the database.
 
-        1. If only some instances are affected, the database is up, and `idempotency status` may look normal. Search those instances' logs for `messages wait for`. Fix their network access or credentials, or stop them so that the healthy instances take over.
+        1. If only some instances are affected, then the database is up and `idempotency status` may look normal. Search those instances' logs for `messages wait for`. Fix their network access or credentials, or stop them so that the healthy instances take over.
         2. If all instances are affected, run `idempotency status` with the service's `DATABASE_URL` to see the error, then fix the database.
         3. If the affected instances are still processing events, only the metrics are failing. Check the connection pool and database privileges of the store you pass to `metrics.New`.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydatabasedown

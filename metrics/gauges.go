@@ -79,7 +79,7 @@ var (
 
 	parkingFullDesc = newDesc("parking_full",
 		"1 if a limit prevented a message from being parked in the last minute, 0 otherwise. "+
-			"Resets when a parked event is discarded or the last one succeeds.",
+			"Resets when a parked event is discarded or no parked events are left.",
 		"name")
 )
 

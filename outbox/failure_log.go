@@ -29,9 +29,10 @@ const (
 	delayedFailureText = "outbox cannot use its table of delayed messages, so those messages will be sent late; " +
 		"fix the logged database error"
 
-	rejectedDelayText = "the outbox table rejects some delayed messages, so later messages are being sent ahead of them; " +
-		"change the outbox table to accept the rejected messages, or delete them from the delayed messages table " +
-		"(see docs/reference/outbox.md#rejected-delayed-messages)"
+	rejectedDelayText = "the outbox table rejects some delayed messages, " +
+		"so later messages are being sent ahead of them; " +
+		"change the outbox table to accept the rejected messages, " +
+		"or delete them from the delayed messages table (see docs/reference/outbox.md#rejected-delayed-messages)"
 
 	sequentialFailureText = "outbox cannot publish its next message, " +
 		"and later messages on every topic will be blocked until that message is sent; " +

@@ -116,8 +116,8 @@ func (p postgreSQL) checkSequenceCache(ctx context.Context, db *sql.DB, log *slo
 	case errors.Is(err, sql.ErrNoRows):
 		// The sequence has no cache.
 	case err != nil:
-		const text = "idempotency: outbox can't check its sequence's cache size; make sure the sequence is set to CACHE 1, " +
-			"or messages will be sent out of order"
+		const text = "idempotency: outbox can't check its sequence's cache size; " +
+			"make sure the sequence is set to CACHE 1, or messages will be sent out of order"
 		log.WarnContext(ctx, text, "table", p.table, "err", err)
 	default:
 		text := "idempotency: the outbox's sequence has a cache, so messages are sent out of order; " +

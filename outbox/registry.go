@@ -33,7 +33,8 @@ func (r *forwarderRegistry) add(f *forwarder) {
 	if hasConflict {
 		const text = "idempotency: outbox has two publishers, and each gets some of its messages; " +
 			"use outbox.WithName to give each publisher its own outbox"
-		err := fmt.Errorf("%w: table %s is being forwarded to two different publishers", idempotency.ErrSetup, f.outbox.table)
+		err := fmt.Errorf("%w: table %s is being forwarded to two different publishers",
+			idempotency.ErrSetup, f.outbox.table)
 		f.logger.Error(logs.RecordMistake(logs.OutboxPublishers, text), err, nil)
 	}
 }

@@ -83,8 +83,9 @@ func (b *backend) canPark() bool {
 func findTable(store any) (parked.Table, error) {
 	found, ok := stores.Find[parked.Store](store)
 	if !ok {
-		return nil, fmt.Errorf("%w: a store of type %T can't park events; use a store from package postgres or sqlstore, "+
-			"or if your store wraps one, give it an Unwrap() idempotency.Store method",
+		return nil, fmt.Errorf("%w: a store of type %T can't park events; "+
+			"use a store from package postgres or sqlstore, or if your store wraps one, "+
+			"give it an Unwrap() idempotency.Store method",
 			errors.ErrUnsupported, store)
 	}
 	return found.ParkingTable(), nil

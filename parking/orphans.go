@@ -101,8 +101,9 @@ func logOrphanedEvents(ctx context.Context, host *parked.Host) {
 
 	if hasEvents {
 		const line = "parking: a handler that is left out has parked events, and later events overtake them; " +
-			"parked events aren't retried without the idempotency middleware, " +
-			"so protect the handler again until they're processed, or discard them"
+			"the idempotency middleware is no longer installed on this handler, " +
+			"so nothing is retrying its parked events; " +
+			"add the handler back to Install until they're processed, or discard them"
 		host.Logger.Error(logs.RecordMistake(logs.ParkedAndLeftOut, line), nil, fields)
 	}
 }

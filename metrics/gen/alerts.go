@@ -73,7 +73,7 @@ var pausedLongAlert = &alert{
 	problem: "The handler has been paused for more than an hour.",
 	impact: "The handler isn't processing new events or retrying parked ones, " +
 		"and the broker may delete events that wait too long. " +
-		"If the service has restarted, any unpublished messages that the handler returned are waiting too.",
+		"Any outgoing messages that the handler left unpublished before a restart won't be sent until it resumes.",
 	steps: []string{
 		"Run `idempotency changes SUBSCRIBER` to see who paused the handler, and ask whether they've finished. " +
 			"Replace SUBSCRIBER with this alert's `subscriber` label.",

@@ -86,8 +86,8 @@ var parkingFullAlert = &alert{
 		"because the message is too large or a parking limit has been reached.",
 	impact: "The message is being held unacked, and is blocking the messages behind it at the broker.",
 	steps: []string{
-		"To free up space, find the largest group of parked events in the library's web UI, " +
-			"fix their error and retry the group.",
+		"To free up space, find the error with the most parked events in the library's web UI, " +
+			"fix its cause and retry that group.",
 		"If that isn't enough, check the logs to see which limit was reached, " +
 			"and raise `parking.WithLimit` or `parking.WithKeyLimit`. " +
 			"On MySQL, a single message is also limited to half of `max_allowed_packet`.",

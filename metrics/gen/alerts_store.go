@@ -13,8 +13,8 @@ var unpublishedAlert = &alert{
 	pendingFor: fireImmediately,
 	severity:   severityCritical,
 
-	summary: "{{ $labels.job }}: messages returned by handler {{ $labels.subscriber }} " +
-		"are still unpublished after {{ $value | humanizeDuration }}",
+	summary: "{{ $labels.job }}: outgoing messages from handler {{ $labels.subscriber }} are still unpublished " +
+		"after {{ $value | humanizeDuration }}",
 	problem: "Outgoing messages that the handler returned more than 30 minutes ago still haven't been published.",
 	impact:  "The messages are delayed, but they're safe in the database.",
 	steps: []string{
@@ -104,7 +104,7 @@ var delayedUnreadableAlert = &alert{
 
 	summary: "{{ $labels.job }}: the service can't read the delayed messages in outbox {{ $labels.outbox }}",
 	problem: "The service hasn't been able to read the outbox's delayed messages table for 5 minutes. " +
-		"The table has the outbox's name followed by `_delayed`.",
+		"The table's name is the outbox's name followed by `_delayed`.",
 	impact: "Delayed messages may be stuck, and `IdempotencyDelayedMessagesOverdue` won't fire if they are.",
 	steps: []string{
 		"Check that the service's database role has `select` on the table. See [Privileges](tables.md#privileges).",
@@ -196,7 +196,7 @@ var databaseDownAlert = &alert{
 	impact: "The affected instances may have stopped processing events. " +
 		"They'll resume on their own once they can reach the database.",
 	steps: []string{
-		"If only some instances are affected, the database is up, and `idempotency status` may look normal. " +
+		"If only some instances are affected, then the database is up and `idempotency status` may look normal. " +
 			"Search those instances' logs for `messages wait for`. " +
 			"Fix their network access or credentials, or stop them so that the healthy instances take over.",
 		"If all instances are affected, run `idempotency status` with the service's `DATABASE_URL` to see the error, " +

@@ -65,16 +65,19 @@ var panels = []panel{
 		query: ratePerSecond(`idempotency_attempts_total{outcome=~"retried|returned|parked|failed|refused"}`,
 			"subscriber, outcome"),
 		description: "Unsuccessful attempts per second, by outcome. " +
-			"`retried`: the middleware will try again, or the attempt has been stuck for a minute. " +
-			"`returned`: the broker will redeliver the event. `parked`: the event was set aside in the database. " +
-			"`failed` (handler error) and `refused` (invalid message): the event normally goes to the dead-letter queue.",
+			"`retried`: the middleware will try again (an attempt that has been stuck " +
+			"for a minute is also counted here). `returned`: the broker will redeliver the event. " +
+			"`parked`: the event was set aside in the database. " +
+			"`failed` (handler error) and `refused` (invalid message): " +
+			"the event normally goes to the dead-letter queue.",
 	},
 	{
 		title: "New dead letters",
 		unit:  "short",
 		query: deadLetters,
 		description: "Events that failed every attempt or were rejected in the last 15 minutes. " +
-			"Drops to 0 if none were rejected and all of them have since been processed.",
+			"Drops to 0 once the failed events have been processed, " +
+			"but a rejected event keeps it above 0 for the full 15 minutes.",
 		alert: deadLetterAlert,
 	},
 	{
@@ -173,8 +176,8 @@ var panels = []panel{
 		title: "Oldest unpublished message",
 		unit:  "s",
 		query: unpublishedAgeQuery,
-		description: "Age of the oldest message that a handler returned but that hasn't been published yet. " +
-			"A few seconds is normal.",
+		description: "Age of the oldest outgoing message that a handler has returned for publishing and " +
+			"that is still unpublished. A few seconds is normal.",
 		alert: unpublishedAlert,
 	},
 	{
@@ -211,12 +214,11 @@ var panels = []panel{
 		description: "Time until the next delayed message is due. A negative value means that the message is overdue.",
 	},
 	{
-		title: "Overdue delayed messages",
-		unit:  "s",
-		query: delayedOverdueQuery,
-		description: "How far past its due time the earliest delayed message is, by the database's clock. " +
-			"A few seconds is normal.",
-		alert: delayedOverdueAlert,
+		title:       "Overdue delayed messages",
+		unit:        "s",
+		query:       delayedOverdueQuery,
+		description: "How late the most overdue delayed message is, by the database's clock. A few seconds is normal.",
+		alert:       delayedOverdueAlert,
 	},
 	{
 		title: "Delayed messages readable",
@@ -244,15 +246,16 @@ var panels = []panel{
 		title:       "Claim cleanup lag",
 		unit:        "s",
 		query:       overdueClaimsQuery,
-		description: "How long ago the oldest claim passed the retention period and should have been deleted.",
+		description: "How long the oldest claim has been overdue for deletion.",
 		alert:       notPurgedAlert,
 	},
 	{
 		title: "Oldest duplicate (% of retention period)",
 		unit:  "percentunit",
 		query: duplicateAgeQuery,
-		description: "Age of the oldest duplicate received in the last hour, as a percentage of the retention period. " +
-			"Ages are rounded up to a histogram bucket, so anything over half the period shows as 100%.",
+		description: "Longest time between an event being processed and a duplicate arriving in the last hour, " +
+			"as a percentage of the retention period. " +
+			"Times are rounded up to a histogram bucket, so anything over half the period shows as 100%.",
 		alert: retentionTooShortAlert,
 	},
 	{

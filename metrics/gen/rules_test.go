@@ -219,7 +219,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyUnpublished": {
 		labels:  map[string]string{"subscriber": "shipping"},
-		summary: "shop: messages returned by handler shipping are still unpublished after 31m 0s",
+		summary: "shop: outgoing messages from handler shipping are still unpublished after 31m 0s",
 		fires: []scenario{
 			{"BrokerRefusesMessages", "31m", map[string]string{
 				`idempotency_oldest_unpublished_timestamp_seconds{job="shop", subscriber="shipping"}`:    "0x60",

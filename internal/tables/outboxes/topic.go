@@ -15,7 +15,7 @@ import (
 )
 
 // errPartlyGone rolls back a batch if only some of its messages were still there.
-var errPartlyGone = errors.New("some of the messages are gone")
+var errPartlyGone = errors.New("some of the messages have already been published or removed")
 
 var contentSeed = maphash.MakeSeed()
 
