@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -25,9 +24,8 @@ func TestMessagesKeepTheirReleasedPhrases(t *testing.T) {
 	phrases := regexp.MustCompile(`(?m)^[^#\n].*$`).FindAllString(readFile(t, "testdata/released-phrases.txt"), -1)
 
 	require.NotEmpty(t, phrases)
-	for _, phrase := range phrases {
-		assert.True(t, strings.Contains(messages, phrase), "no message contains %q", phrase)
-	}
+	missing := slices.DeleteFunc(phrases, func(phrase string) bool { return strings.Contains(messages, phrase) })
+	require.Empty(t, missing, "no message contains these phrases")
 }
 
 // The runbook for IdempotencyWiringMistake says to search the logs for the alert's label.
@@ -42,13 +40,16 @@ func TestEachWiringLabelIsPartOfAMessage(t *testing.T) {
 		"SameOutgoingID", "RepublishedEvent", "RefusedMessage", "RefusedStatement",
 	}
 
-	require.NotEmpty(t, labels)
+	var missing []string
 	for _, label := range labels {
 		name, text := label[1], label[2]
-		if !slices.Contains(builtFromLabel, name) {
-			assert.True(t, strings.Contains(messages, text), "no message contains %q", text)
+		if !slices.Contains(builtFromLabel, name) && !strings.Contains(messages, text) {
+			missing = append(missing, text)
 		}
 	}
+
+	require.NotEmpty(t, labels)
+	require.Empty(t, missing, "no message contains these labels")
 }
 
 // libraryMessages returns the library's code and templates without their comments, and with the

@@ -281,7 +281,7 @@ func testShardKey(t *testing.T, d dbtest.Driver) {
 
 	requireSingleEvents(t, start(t, shop.Store, func(msgs []*message.Message) error {
 		return shop.Insert(msgs[0].Context(), msgs[0].Metadata.Get("customer_id"), msgs[0].UUID)
-	}), "shard key")
+	}), "the store uses WithShardKey")
 
 	shop.RequireRows(t, 4, "label")
 }

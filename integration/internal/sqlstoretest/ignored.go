@@ -66,8 +66,8 @@ func testIgnoredErrors(t *testing.T, d dbtest.Driver) {
 		failure, report string
 		isGuessed       bool
 	}{
-		"DDL": {drivers: "MySQL", report: "TRUNCATE commits", handler: func(c careless) { c.exec("truncate effect") }},
-		"DDL, no context": {drivers: "MySQL", report: "TRUNCATE commits", handler: func(c careless) {
+		"DDL": {drivers: "MySQL", report: "TRUNCATE isn't allowed", handler: func(c careless) { c.exec("truncate effect") }},
+		"DDL, no context": {drivers: "MySQL", report: "TRUNCATE isn't allowed", handler: func(c careless) {
 			_, _ = c.ownTx().ExecContext(context.Background(), "truncate effect")
 		}},
 		"BEGIN as SQL":   {drivers: "SQLite", report: "within a transaction", handler: func(c careless) { c.exec("begin; " + write + "; commit") }},
