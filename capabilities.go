@@ -102,12 +102,14 @@ func logMissingTxCapabilities(tx Tx, logger watermill.LoggerAdapter) {
 		return
 	}
 
-	missing := []string{"TimedTx (AfterCommit callbacks may run twice)"}
+	missing := []string{"TimedTx (without it, AfterCommit callbacks may run twice)"}
 	if _, ok := capability[SessionTx](tx); !ok {
-		missing = append(missing, "SessionTx (an event that keeps breaking its connection will be retried forever)")
+		missing = append(missing, "SessionTx (without it, an event that keeps breaking its connection will be "+
+			"retried forever)")
 	}
 	if _, ok := capability[SelfWaitTx](tx); !ok {
-		missing = append(missing, "SelfWaitTx (a handler blocked by its own transaction won't be diagnosed)")
+		missing = append(missing, "SelfWaitTx (without it, a handler blocked by its own transaction won't be "+
+			"diagnosed)")
 	}
 
 	line := "idempotency: the store's Tx doesn't implement " + strings.Join(missing, ", ") +

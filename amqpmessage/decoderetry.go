@@ -179,7 +179,7 @@ func (s *subscription) skipUndecodable(
 	}
 
 	// Rejecting the message could delete it, so keep retrying outside of its key's queue.
-	s.logger.Error("Cannot decode message, so later messages will overtake it; "+
+	s.logger.Error("Cannot decode message, so later messages will overtake it while decoding is retried; "+
 		"set x-dead-letter-exchange on the queue to have such messages dead-lettered",
 		err, fields)
 	s.decodeRetries.Go(func() { s.retryDecodingIndefinitely(ctx, pending) })

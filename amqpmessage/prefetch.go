@@ -100,8 +100,8 @@ func (c *consumer) raisePrefetchIfSafeLocked(delivery amqp091.Delivery) {
 			err := fmt.Errorf("a message has already had %d failed deliveries; "+
 				"find out why the service keeps crashing or disconnecting",
 				failedDeliveries(delivery))
-			c.sub.logger.Error("Fetching one message at a time to keep other messages from reaching the delivery limit; "+
-				"another crash may reorder messages", err, c.sub.logFields)
+			c.sub.logger.Error("Fetching one message at a time to keep other messages from reaching the delivery "+
+				"limit, since the service may have crashed; another crash may reorder messages", err, c.sub.logFields)
 		})
 		return
 	}

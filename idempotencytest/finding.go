@@ -93,7 +93,8 @@ func (r *run) explainUnprocessed() string {
 }
 
 func (r *run) explainSeveralTopics() string {
-	return fmt.Sprintf("the event was delivered on every subscribed topic %q; set Service.Topic to the event's topic",
+	return fmt.Sprintf("Run didn't know which topic to use, so the event was delivered on every subscribed topic %q; "+
+		"set Service.Topic to the event's topic",
 		r.deliveryTopics)
 }
 

@@ -211,7 +211,7 @@ groups:
       description: |-
         A message has the same event ID as an event that was already processed, but its content is different.
 
-        Impact: The new message wasn't processed. It's parked (set aside in the database) or in your dead-letter queue. If you use neither, the broker keeps redelivering it.
+        Impact: The new message wasn't processed. It's parked (set aside in the database) or in your dead-letter queue. If you have neither parking nor a dead-letter queue, the broker keeps redelivering it.
 
         1. If the message is a correction to the earlier event, don't resend it with a new ID, because handlers that processed the original would run twice. If the original is still parked, see "Correct a malformed event" (docs/guides/correct.md).
         2. If it's a different event, fix the producer so that it stops reusing IDs. Republish the message with a new ID only if none of your other handlers processed it, or they'll process it twice.

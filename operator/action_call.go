@@ -47,7 +47,7 @@ func prepareExecuted(ctx context.Context, store Store, c *change) error {
 	if c.Call.Answer != nil {
 		c.Question = "Replace this call's response?"
 		c.Consequence = "If a handler has already used the old response, you'll also need to fix the data it wrote. " +
-			"A new response won't help an event that failed because its request differs from the saved one."
+			"If an event failed because its request differs from the saved request, a new response won't help."
 		c.Button = "Replace response"
 	}
 	return nil

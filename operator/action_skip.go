@@ -107,8 +107,8 @@ func checkSkippable(ctx context.Context, store Store, key idempotency.Key) error
 func prepareSkipOfParked(ctx context.Context, store Store, c *change) error {
 	events, err := listParkedUnder(ctx, store, c.claimKey())
 	if isParkingForbidden(err) {
-		c.Caution += " This database user can't see parked events, " +
-			"and skipping will also drop any that have this event ID."
+		c.Caution += " This database user can't see parked events. " +
+			"If any have this event ID, skipping will drop them too."
 		return nil
 	}
 	if len(events) > 1 {

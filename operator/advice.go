@@ -101,7 +101,8 @@ func quietCauses() []string {
 // conflictAdvice says what to do about an event whose ID is already claimed by a different event.
 // remove is the phrase for getting rid of the event, which depends on whether it's parked.
 func conflictAdvice(errorText, remove string) advice {
-	const newIDWarning = " Never send a correction with a new event ID, because other handlers would process it twice."
+	const newIDWarning = " Never send a correction with a new event ID, " +
+		"because handlers that processed the original would run twice."
 
 	if fault.IsConflictWithDiscarded(errorText) {
 		return advice{
@@ -117,7 +118,7 @@ func conflictAdvice(errorText, remove string) advice {
 		More: "Ask the producer whether the two are the same event. " +
 			"If they are, and only a field such as a timestamp differs, pass that field to WithIgnoredFields. " +
 			"If they're different events, republish this one with a new event ID. " +
-			"If this one corrects the first, update this handler's data to match it. " +
+			"If this one corrects the first, apply the correction to this handler's data manually. " +
 			"In every case, " + remove + " afterward." + newIDWarning,
 	}
 }
@@ -132,7 +133,7 @@ func unservedWarning(stats parking.Stats) advice {
 			display.Line(stats.Name), display.Plural(stats.Events, "parked event")),
 		More: "Start the service, unless it was stopped on purpose. " +
 			"If the handler's subscriber ID has changed, restore the old one with WithSubscriberIDs. " +
-			"If you use a parking.Lot, restore the name that you used to pass to it.",
+			"If you've changed the name that you pass to Lot.Subscriber, change it back.",
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 
 const (
 	since     = "--since=2020-03-01T09:30:00.000Z"
-	undoAgain = "undo any newer ones too before you run this command again"
+	undoAgain = "undo any that it has made since then before you run this command again"
 )
 
 func TestRefusalsAdviseNoHarm(t *testing.T) {

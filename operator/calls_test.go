@@ -113,7 +113,7 @@ func TestAdviceForAnErasedRequest(t *testing.T) {
 	s.failAndPark(t, charge(nil))
 
 	s.requireCallAdvice(t, "discard or dismiss the event instead of retrying it")
-	require.Contains(t, html.UnescapeString(s.get(t, "?do=executed&of=capture&id=P-1")), "A new response won't help")
+	require.Contains(t, html.UnescapeString(s.get(t, "?do=executed&of=capture&id=P-1")), "a new response won't help")
 }
 
 func TestAdviceForAnUnusedAnswer(t *testing.T) {

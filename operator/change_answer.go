@@ -74,7 +74,7 @@ func fieldMismatch(answer, example []byte) string {
 	if len(parts) == 0 {
 		return ""
 	}
-	return strings.Join(parts, " and ") + ", unlike other responses to this call"
+	return strings.Join(parts, " and ") + ", unlike the responses to other calls with this name"
 }
 
 // jsonFields returns the quoted names of a JSON object's fields. Nested fields look like

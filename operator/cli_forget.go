@@ -17,7 +17,7 @@ const (
 	// undoNewWritesHint ends every error after which the handler may process more events. If their
 	// claims are later deleted without their writes being undone, those events are applied twice.
 	undoNewWritesHint = "If you've already undone the handler's writes, " +
-		"undo any newer ones too before you run this command again"
+		"also undo any that it has made since then before you run this command again"
 )
 
 // runForgetSince deletes a paused handler's claims from the --since time onward, so that those
@@ -124,9 +124,10 @@ func (c *cli) executeForget(ctx context.Context, claims *claimRange) error {
 	// carry on.
 	if result.kept > 0 {
 		return fmt.Errorf("kept %s for events whose returned messages haven't been published yet. "+
-			`If you've undone those events, run "idempotency forget" with each event ID `+
-			"before you resume the handler. "+
-			"That also deletes the event's messages, so only do it for events that the replay will redeliver",
+			"If you've undone the handler's writes for those events, "+
+			`run "idempotency forget" with each event ID before you resume the handler. `+
+			"Forgetting an event also deletes its unpublished messages, "+
+			"so only forget events that the broker will redeliver",
 			display.Plural(result.kept, "claim"))
 	}
 	return nil

@@ -41,7 +41,8 @@ func (h *messageHooks) logParked(verdict parked.Verdict, failure parked.Failure)
 
 	logger := verdict.Logger
 	if h.sub.needsOrder && errors.Is(verdict.Err, fault.ErrUncertain) {
-		const hint = "later events with the same ordering key will wait behind this event until you settle the call"
+		const hint = "later events with the same ordering key will wait behind this event until you settle the call " +
+			"by marking it as executed or not executed"
 		logger = logger.With(watermill.LogFields{"hint": hint})
 	}
 

@@ -163,7 +163,7 @@ func testCallNotExecutedIsForgotten(t *testing.T, store callStore) {
 	other.Holder = "other"
 	endNotExecuted(other)
 	require.True(t, requireDenied(t, store, other).IsUnderWay,
-		"EndCall with a nil answer must not end a call that another holder began")
+		"EndCall with a nil answer must not end a call that was begun with a different Holder")
 
 	// When the holder does so, the record is deleted and anyone can begin the call.
 	endNotExecuted(call)

@@ -49,7 +49,8 @@ func testCommit(t *testing.T, s *suite) {
 	other.Topic = "orders.retry"
 	for _, claim := range []idempotency.Claim{claimOf("1"), other} {
 		record := s.requireDuplicate(t, claim)
-		require.Equal(t, "orders", record.Topic, "a duplicate's record must have the topic of the first delivery")
+		require.Equal(t, "orders", record.Topic, "the record of a duplicate must have the same topic as the first "+
+			"delivery")
 		require.Nil(t, record.Fingerprint)
 		require.Empty(t, record.Produced)
 		require.WithinRange(t, record.ClaimedAt, before.Add(-time.Minute), time.Now().Add(time.Minute))

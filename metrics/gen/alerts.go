@@ -108,7 +108,7 @@ var conflictAlert = &alert{
 		"that reuses an event ID with different content",
 	problem: "A message has the same event ID as an event that was already processed, but its content is different.",
 	impact: "The new message wasn't processed. It's parked (set aside in the database) or in your dead-letter queue. " +
-		"If you use neither, the broker keeps redelivering it.",
+		"If you have neither parking nor a dead-letter queue, the broker keeps redelivering it.",
 	steps: []string{
 		"If the message is a correction to the earlier event, don't resend it with a new ID, " +
 			"because handlers that processed the original would run twice. " +

@@ -164,7 +164,7 @@ func testEarlierCallLeavesStuck(t *testing.T, d dbtest.Driver) {
 
 	s.awaitRows(t, 1, "idempotency_parked where state = 'stuck'")
 	s.awaitEffects(t, map[string]int{"failed": 1, "OrderFailed": 1})
-	s.log.Await(t, "not running the event's OnFinalFailure callback", "capture/1", "the current retry didn't get that far")
+	s.log.Await(t, "not running the event's OnFinalFailure callback", "capture/1", "the current retry failed before reaching the call")
 }
 
 func testSwallowedErrorIsNotFinal(t *testing.T, d dbtest.Driver) {

@@ -146,8 +146,8 @@ func forgetSince(t *testing.T, d dbtest.Driver) {
 	require.Regexp(t, `(?s)3 events since 2001-06-01 12:00:00 UTC.*1 event won't be processed again.*unpublished.*process 2 events again\?`, out)
 	require.True(t, s.hasClaim("label", "at"))
 	out, err = s.try("yes\n", "forget", "label", since)
-	require.ErrorContains(t, err, "kept 1 claim for events whose returned messages haven't been published yet. If you've undone those events")
-	require.ErrorContains(t, err, "deletes the event's messages")
+	require.ErrorContains(t, err, "kept 1 claim for events whose returned messages haven't been published yet. If you've undone the handler's writes for those events")
+	require.ErrorContains(t, err, "also deletes its unpublished messages")
 	require.Contains(t, out, "Deleted: 2 claims.")
 
 	for id, want := range map[string]bool{"before": true, "at": false, "later": false, "unpublished": true, "discarded": true, "skipped": true} {
@@ -232,7 +232,7 @@ func forgetSinceCanBeRepeated(t *testing.T, d dbtest.Driver) {
 		interrupt()
 	}
 
-	require.ErrorContains(t, await.Receive(t, ended), "undo any newer ones too before you run this command again")
+	require.ErrorContains(t, await.Receive(t, ended), "undo any that it has made since then before you run this command again")
 	require.NoError(t, lock.Rollback())
 	s.run("forget", "label", since)
 

@@ -24,11 +24,11 @@ var (
 		"follow the advice in the event's original error")
 
 	errHasCaller = errors.New("this handler was called by another handler, " +
-		"which wouldn't see the failure if the OnFinalFailure callback ran here; " +
+		"and running the callback here would hide the failure from that caller; " +
 		"register the callback in the calling handler instead")
 
-	errCallNotReached = errors.New("the event's previous retry failed on this call, " +
-		"and the current retry didn't get that far; " +
+	errCallNotReached = errors.New("this call may have been executed during the event's previous retry, " +
+		"and the current retry failed before reaching the call; " +
 		"check with the provider whether the call was executed, then retry the event")
 
 	errRowUnreadable = errors.New("can't read the parked event to check whether its failure is final")

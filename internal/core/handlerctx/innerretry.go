@@ -69,7 +69,8 @@ func (c *Context) Enter(handlerID *byte, msg *message.Message) error {
 
 	if slices.Contains(c.runs, run) {
 		c.rollbackCause = fmt.Errorf("%w: the handler ran twice in one transaction; "+
-			"use Install, or add middleware.Retry before the idempotency middleware", fault.ErrSetup)
+			"use Install, or move middleware.Retry so that it's added before the idempotency middleware",
+			fault.ErrSetup)
 		return c.rollbackCause
 	}
 	c.runs = append(c.runs, run)

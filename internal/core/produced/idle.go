@@ -13,8 +13,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-var errIdle = errors.New("the messages can't go out because their handler hasn't received an event since startup; " +
-	"send the handler any event, even a duplicate")
+var errIdle = errors.New("the handler that returned these messages can't publish them until it has received an event " +
+	"since startup; send the handler any event, even a duplicate")
 
 // Idle tracks which of a router's subscribers haven't received an event yet. A subscriber's
 // recovery job only starts with its first event, so until then its leftovers (messages that were

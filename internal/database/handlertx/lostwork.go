@@ -84,9 +84,10 @@ func (e *EventTx) noteLostWorkLocked(ctx context.Context, from Source, err error
 	case state == sqlstate.InFailedTransaction:
 		if e.isAbortedByOtherLocked(from) {
 			e.noteRefusalLocked(fmt.Errorf("an earlier statement failed and aborted the event's transaction; "+
-				"if that statement ran in a transaction that the handler began, roll back before running others; "+
-				"if it ran on store.DB(), "+
-				"use WithStatementRollback to continue after PostgreSQL rejects its data: %w", err))
+				"if that statement ran in a transaction that the handler began, "+
+				"roll back that transaction before running more statements; "+
+				"if it ran on store.DB(), use WithStatementRollback to continue "+
+				"after PostgreSQL rejects a statement's data: %w", err))
 		}
 
 	case state != "":

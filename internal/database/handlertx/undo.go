@@ -39,8 +39,8 @@ const (
 	adviceInTransaction advice = "return the error, " +
 		"since WithStatementRollback covers only statements on store.DB() outside the handler's own transactions"
 
-	adviceIsolation advice = "WithStatementRollback undoes constraint violations only at Read Committed, " +
-		"so return the error or use ON CONFLICT"
+	adviceIsolation advice = "WithStatementRollback can recover from a constraint violation only at Read Committed; " +
+		"at this isolation level, return the error or use ON CONFLICT"
 
 	adviceTooManyWrites advice = "WithStatementRollback covers only the first 60 writes of a transaction, " +
 		"so combine writes into fewer statements or use ON CONFLICT"

@@ -25,7 +25,7 @@ func Overflow(subscriberID string) idempotency.FailedEvent {
 	return idempotency.FailedEvent{
 		Key:     idempotency.Key{SubscriberID: subscriberID, EventID: OverflowID},
 		Outcome: idempotency.Conflict,
-		Error:   "too many events have failed to list them all; look for the older ones in your dead-letter queue",
+		Error:   "there are too many failed events to list; look for the older ones in your dead-letter queue",
 	}
 }
 
