@@ -74,7 +74,10 @@ type Result struct {
 	// ReceivedAt is when the message arrived from the broker.
 	ReceivedAt time.Time
 
-	// Attempt is the attempt's number within the current delivery, starting at 1.
+	// Attempt is the attempt's number within the current delivery, starting at 1. It doesn't tell
+	// you how often the handler has run: it restarts on each redelivery, and [Call.Once] or a failed
+	// batch can rerun a handler within one attempt. Handlers can't read it, so use [OnFinalFailure]
+	// to act after the last attempt.
 	Attempt int
 
 	// Err is the reason the attempt failed, if it did.

@@ -107,8 +107,8 @@ groups:
 
         Impact: The event is in your dead-letter queue. If you don't have one, the broker keeps redelivering the event.
 
-        1. Find the error in the library's web UI and fix the cause.
-        2. Replay the event as described in "Replay dead letters" (docs/guides/errors.md#replay-dead-letters). The alert clears on its own after 15 minutes, even if the event is still in the dead-letter queue.
+        1. Find the error in the library's web UI and fix the cause. If the event is blocking its queue, see "A queue or partition is blocked" (docs/troubleshooting.md#a-queue-or-partition-is-blocked).
+        2. Replay the event as described in "Replay dead letters" (docs/guides/operate.md#replay-dead-letters). The alert clears on its own after 15 minutes, even if the event is still in the dead-letter queue.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydeadletter
   - alert: IdempotencyParkedMany
     expr: |-
@@ -285,7 +285,7 @@ groups:
         Impact: The message is delayed, and later messages are waiting behind it. Don't publish them manually, because the outbox will send them again when it recovers.
 
         1. Run `idempotency status` or open the library's web UI to see why the outbox is stuck. "Stuck outboxes" (docs/guides/operate.md#stuck-outboxes) explains each cause.
-        2. If the logs contain `outbox cannot`, fix the error in that line. If the broker is rejecting a message, see "When messages wait" (docs/guides/outbox.md#when-messages-wait).
+        2. If the logs contain `outbox cannot`, fix the error in that line. If the broker is rejecting a message, see "The outbox is stuck" (docs/troubleshooting.md#the-outbox-is-stuck).
         3. Otherwise, check that a running instance is forwarding this outbox. If forwarding can't keep up, set `outbox.WithKey` to publish concurrently.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyoutboxstuck
   - alert: IdempotencyOutboxUnreadable

@@ -1,4 +1,4 @@
--- Makes the check accept one table's current row counts (../guides/recover.md, "Accept a difference").
+-- Makes the check accept one table's current row counts (README.md, "Accept a difference").
 --
 --   table  the table
 

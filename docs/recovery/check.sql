@@ -1,5 +1,5 @@
 -- Checks that every undone event has run again and has written as many rows as the undo removed
--- (../guides/recover.md, step 13). It doesn't touch your data.
+-- (../guides/reprocess.md, step 13). It doesn't touch your data.
 --
 --   handler  the subscriber ID of the handler you're replaying
 --   since    a time just before the bad release started
@@ -33,7 +33,7 @@ begin
     where p.error like 'event ID reused with different content%'
       and (c.claimed_at is null or c.claimed_at >= (select min(claimed_at) from undone.claim));
     assert culprits is null,
-      format('conflicts are parked for %s; see "Conflicts after a replay" in docs/guides/recover.md', culprits);
+      format('conflicts are parked for %s; see "Conflicts after a replay" in docs/recovery/README.md', culprits);
   end if;
 
   assert not exists (table undone.missing),
@@ -41,7 +41,7 @@ begin
 
   select string_agg(distinct table_name::text, ', ') into culprits from undone.comparison where differs;
   assert culprits is null,
-    format('row counts differ in %s; see "Row counts differ after a replay" in docs/guides/recover.md', culprits);
+    format('row counts differ in %s; see "Row counts differ after a replay" in docs/recovery/README.md', culprits);
 end $$;
 
 select count(*) as missing_events from undone.missing;

@@ -1,4 +1,4 @@
--- Prints how many of one handler's undone events haven't run again (../guides/recover.md, step 12).
+-- Prints how many of one handler's undone events haven't run again (../guides/reprocess.md, step 12).
 -- If the undo was skipped, it prints nothing, because a 0 would suggest that the replay went well.
 --
 --   handler  the subscriber ID of the handler you're replaying

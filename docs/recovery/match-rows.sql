@@ -1,4 +1,4 @@
--- Tells the undo how to find a handler's rows in one table (../guides/recover.md, step 6).
+-- Tells the undo how to find a handler's rows in one table (../guides/reprocess.md, step 6).
 -- Each run replaces all earlier settings for that handler and table.
 --
 --   handler       the subscriber ID of the handler

@@ -1,5 +1,5 @@
 -- Creates the schema "undone", which keeps a copy of everything you undo. It doesn't touch your data.
--- Run it at the start of every pass (../guides/recover.md, step 5).
+-- Run it at the start of every pass (../guides/reprocess.md, step 5).
 --
 --   since  a time just before the bad release started
 

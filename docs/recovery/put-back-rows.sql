@@ -1,5 +1,5 @@
 -- Moves rows that the undo shouldn't have removed back to their table, without changing any claims
--- (../guides/recover.md, "Put another handler's rows back").
+-- (README.md, "Put another handler's rows back").
 --
 --   table      the table
 --   condition  an SQL condition on the removed row t

@@ -1,5 +1,5 @@
 -- Restores the claims and rows of the undone events that haven't run again, in one transaction
--- (../guides/recover.md, "Put undone events back").
+-- (README.md, "Put undone events back").
 --
 --   handler  the subscriber ID of the handler
 --   tables   the same list that you gave the undo

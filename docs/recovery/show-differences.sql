@@ -1,5 +1,5 @@
 -- Lists the events whose row count has changed, with their removed and current rows
--- (../guides/recover.md, "Row counts differ after a replay").
+-- (README.md, "Row counts differ after a replay").
 --
 --   table  the table
 

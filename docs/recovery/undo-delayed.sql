@@ -1,4 +1,4 @@
--- Moves the delayed messages listed in outgoing.csv to undone.delayed_message (../guides/recover.md, step 7).
+-- Moves the delayed messages listed in outgoing.csv to undone.delayed_message (../guides/reprocess.md, step 7).
 --
 --   since  a time just before the bad release started
 --   table  the outbox's table of delayed messages

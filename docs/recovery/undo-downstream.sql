@@ -1,4 +1,4 @@
--- Undoes a downstream handler's work on the messages in outgoing.csv, in one transaction (../guides/recover.md, step 7).
+-- Undoes a downstream handler's work on the messages in outgoing.csv, in one transaction (../guides/reprocess.md, step 7).
 --
 --   handler  the subscriber ID of the downstream handler
 --   since    a time just before the bad release started

@@ -1,5 +1,5 @@
 -- Moves a handler's rows to the schema "undone" and copies its claims there, in one transaction
--- (../guides/recover.md, step 8).
+-- (../guides/reprocess.md, step 8).
 --
 --   handler  the subscriber ID of the handler
 --   since    a time just before the bad release started

@@ -1,5 +1,5 @@
 -- Replaces the request that Call.Once saved for a call, and keeps the old row in undone.call
--- (../guides/recover.md, step 11, and ../guides/replay.md).
+-- (../guides/reprocess.md, step 11, and ../guides/replay.md).
 --
 --   name     the name of the call
 --   key      the operation key

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill/components/cqrs"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -45,6 +46,43 @@ func TestDeadlineCancelsOnlyUnpaidOrders(t *testing.T) {
 
 	s.awaitRows(2, "idempotency_claim where subscriber_id = 'shipping.cancel'")
 	require.Equal(t, "canceled paid", query(t, s.pool, "select string_agg(status, ' ' order by id) from orders"))
+}
+
+func TestOnlyTheCurrentDeadlineCancelsAnOrder(t *testing.T) {
+	t.Parallel()
+	s := newDelayService(t)
+	s.exec("alter table orders add pay_by timestamptz")
+	s.exec("insert into orders select unnest(array['earlier', 'later', 'lifted', 'unchanged']), 'unpaid'")
+
+	// The nanoseconds would keep a due time from matching its column.
+	start := time.Now().Truncate(time.Second).Add(123_456_789)
+	s.router.AddConsumerHandler("schedule", "orders", s.broker, func(msg *message.Message) error {
+		wait, err := time.ParseDuration(msg.Metadata.Get("wait"))
+		return errors.Join(err, setDeadline(msg.Context(), s.db, s.publisher, string(msg.Payload), start.Add(wait)))
+	})
+	s.router.AddConsumerHandler("cancel", "payment-deadlines", s.broker, func(msg *message.Message) error {
+		return cancelIfStillDue(s.db, msg)
+	})
+	run(t, s.router)
+
+	deadlines := map[string][]string{"earlier": {"2h", "1h"}, "later": {"1h", "2h"}, "lifted": {"1h"}, "unchanged": {"1h"}}
+	for order, waits := range deadlines {
+		for _, wait := range waits {
+			msg := message.NewMessage(order+"/"+wait, []byte(order))
+			msg.Metadata.Set("wait", wait)
+			require.NoError(t, s.broker.Publish("orders", msg))
+		}
+	}
+	s.exec("update orders set pay_by = null where id = 'lifted'")
+	const canceled = "select string_agg(id, ' ' order by id) from orders where status = 'canceled'"
+
+	s.pass("1 hour")
+	s.awaitRows(4, "idempotency_claim where subscriber_id = 'shipping.cancel'")
+	require.Equal(t, "earlier unchanged", query(t, s.pool, canceled))
+
+	s.pass("1 hour")
+	s.awaitRows(6, "idempotency_claim where subscriber_id = 'shipping.cancel'")
+	require.Equal(t, "earlier later unchanged", query(t, s.pool, canceled))
 }
 
 func TestRetryLaterGivesUpAfterFiveCopies(t *testing.T) {

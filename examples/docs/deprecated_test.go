@@ -86,11 +86,12 @@ func goFiles(t *testing.T) map[string]string {
 	return files
 }
 
-// pagesAndExamples leaves out the page that must name the older ways.
+// pagesAndExamples leaves out the pages that must name the older ways.
 func pagesAndExamples(t *testing.T, files map[string]string) map[string]string {
 	t.Helper()
 	lessons := pages(t)
 	delete(lessons, "docs/upgrading.md")
+	delete(lessons, "docs/upgrading-older.md")
 	for file, text := range files {
 		isProgram := strings.HasPrefix(file, "examples/") && !strings.HasSuffix(file, "_test.go")
 		if isProgram || strings.Contains(text, "\nfunc Example") {

@@ -83,6 +83,16 @@ func (s *service) awaitAnswer(path, want string) {
 	await.True(s.t, func() bool { return regexp.MustCompile(want).MatchString(get(s.t, s.address+path)) }, "%s lacks %s", path, want)
 }
 
+// awaitAnswerOnceUp is like awaitAnswer, for a service that may not be listening yet.
+func (s *service) awaitAnswerOnceUp(path, want string) {
+	s.t.Helper()
+	await.True(s.t, func() bool {
+		conn, err := net.Dial("tcp", s.address)
+		return err == nil && conn.Close() == nil
+	}, "the service isn't listening")
+	s.awaitAnswer(path, want)
+}
+
 // get returns the status and the body of a response.
 func get(t *testing.T, address string) string {
 	t.Helper()

@@ -32,10 +32,12 @@ func build(t *testing.T, code string) program {
 	file := filepath.Join(p.dir, "main.go")
 	require.NoError(t, os.WriteFile(file, []byte(code), 0o600))
 	// The program links faster without debug information.
-	out, err := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-w", "-o", filepath.Join(p.dir, "program"), file).CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-w", "-o", p.path(), file).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	return p
 }
+
+func (p program) path() string { return filepath.Join(p.dir, "program") }
 
 // process is a running program. Its channel has the lines that it prints.
 type process struct {
@@ -52,7 +54,7 @@ func (p program) start(env []string) *process {
 	log, err := os.CreateTemp(p.dir, "log")
 	require.NoError(t, err)
 	defer func() { require.NoError(t, log.Close()) }()
-	cmd := exec.CommandContext(t.Context(), filepath.Join(p.dir, "program"))
+	cmd := exec.CommandContext(t.Context(), p.path())
 	cmd.Env, cmd.Dir, cmd.Stderr = append(os.Environ(), env...), p.dir, log
 	stdout, err := cmd.StdoutPipe()
 	require.NoError(t, err)

@@ -34,8 +34,8 @@ func growShipping(t *testing.T) {
 
 	r.follow(r.check, []page{
 		{"install", r.install},
-		{"production", r.goToProduction},
 		{"outbox", r.addOutbox},
+		{"production", r.goToProduction},
 		{"payments", r.addPayments},
 		{"emails", r.addEmails},
 		{"batches", r.addBatches},
@@ -63,7 +63,7 @@ type reader struct {
 
 func newReader(t *testing.T, folder string) *reader {
 	t.Helper()
-	return &reader{service: newService(t, folder), want: make(map[string]int)}
+	return &reader{service: newServiceFrom(t, "testdata/"+folder+"/main.go"), want: make(map[string]int)}
 }
 
 func newShipping(t *testing.T) *reader {
@@ -95,6 +95,7 @@ func (r *reader) install() {
 func (r *reader) goToProduction() {
 	r.migrate()
 	r.replace("store, err := ", r.block("production.md", "postgres.New"))
+	r.code = strings.Replace(r.code, "outbox.OpenPublisher", "outbox.NewPublisher", 1)
 	r.insert(beforeNew, r.block("production.md", "metrics.New"))
 	r.options += r.block("production.md", "m.Observe")
 	r.replace(`router.AddConsumerHandler("create-label"`, r.block("production.md", "parking."))
@@ -174,7 +175,8 @@ func (r *reader) takeOff() {
 
 	r.replace("if err := pay(", `if _, err := captureAtProvider(msg.Context(), "payment.capture/"+order, Payment{}); err != nil { return err }`)
 	r.replace(`idem.Install(router, "make-label")`, "")
-	r.code = strings.Replace(r.code, "parking.Wrap(subscriber)", "subscriber", 1)
+	r.replace("byOrder := ", "")
+	r.code = strings.Replace(r.code, "parking.Wrap(subscriber, byOrder)", "subscriber", 1)
 	r.isProtected = false
 	maps.Copy(r.promised, map[string]int{"label": twice, "message": twice, "charge": twice, "email to buyer": twice, "email to seller": twice})
 	delete(r.promised, "payment")

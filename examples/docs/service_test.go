@@ -38,7 +38,7 @@ var (
 	mayFail = regexp.MustCompile(`(?m)^\w+, err := .*(\n\t.*)*(\n\}.*)?`)
 )
 
-// service is a program in testdata, which a test edits as a reader of the manual would.
+// service is a program that a test edits as a reader of the manual would.
 type service struct {
 	t             *testing.T
 	code, options string
@@ -51,12 +51,12 @@ type service struct {
 	producer sarama.SyncProducer
 }
 
-func newService(t *testing.T, folder string) *service {
+func newServiceFrom(t *testing.T, file string) *service {
 	t.Helper()
 	s := &service{t: t, name: pgtest.Schema(t), address: freeAddress(t)}
 	database, brokers := pgtest.URL(t)+"&search_path="+s.name, servers.Address(t, servers.Kafka)
 	s.env, s.db = []string{"DATABASE_URL=" + database, "KAFKA_BROKERS=" + brokers}, commandtest.OpenDB(t, "pgx", database)
-	s.code = readFile(t, "testdata/"+folder+"/main.go")
+	s.code = readFile(t, file)
 
 	for _, topic := range topics {
 		brokertest.AwaitKafkaTopic(t, s.name+topic)
@@ -130,7 +130,7 @@ func (s *service) migrate() {
 func (s *service) send(topic, order string, metadata ...string) {
 	s.t.Helper()
 	record := &sarama.ProducerMessage{Topic: s.name + topic, Key: sarama.StringEncoder(order), Value: sarama.StringEncoder(order)}
-	metadata = append(metadata, "event_id", topic+"/"+order)
+	metadata = append(metadata, "event_id", topic+"/"+order, "order_id", order)
 	for i := 0; i < len(metadata); i += 2 {
 		record.Headers = append(record.Headers, sarama.RecordHeader{Key: []byte(metadata[i]), Value: []byte(metadata[i+1])})
 	}

@@ -61,26 +61,6 @@ func TestOutboxForwardsTheMessagesOfAHandler(t *testing.T) {
 	require.Equal(t, "1", labels)
 }
 
-func TestRepublishedEventTakesEffect(t *testing.T) {
-	t.Parallel()
-	pool, router := newPool(t, labelTable), newPlainRouter(t)
-	broker := gochannel.NewGoChannel(gochannel.Config{}, nil)
-	db, err := protect(t.Context(), router, pool, "create-label")
-	require.NoError(t, err)
-	var runs atomic.Int32
-	router.AddConsumerHandler("create-label", "orders", broker, func(msg *message.Message) error {
-		if runs.Add(1) <= 2 {
-			return republish(broker, "orders", msg)
-		}
-		return saveLabel(db, msg)
-	})
-	run(t, router)
-
-	publishTwice(t, broker)
-
-	await.Value(t, "1", func() string { return query(t, pool, countLabels) })
-}
-
 func TestHTTPHandlerPublishesWithItsOwnTransaction(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, "create table orders (id text unique deferrable initially deferred)")

@@ -48,7 +48,7 @@ func TestRejectedTopicBlocksNoOtherAndCanBeDiscarded(t *testing.T) {
 	require.Equal(t, "1", await.Receive(t, broker))
 	require.Equal(t, "2", await.Receive(t, broker))
 
-	guide, err := os.ReadFile("../../docs/guides/outbox.md")
+	guide, err := os.ReadFile("../../docs/guides/operate.md")
 	require.NoError(t, err)
 	args := strings.Fields(regexp.MustCompile(`discard-outbox .* --save`).FindString(string(guide)))
 	args = append(args, filepath.Join(t.TempDir(), "reminders.json"))

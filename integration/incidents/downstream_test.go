@@ -56,7 +56,7 @@ func severalDownstreamHandlers(d *drill) {
 
 	// Message b is tracked because the counting handler had processed it, so its first parcel looks like an extra row.
 	d.requireStop("parcel | 1 | 2 | 1")
-	d.succeed(strings.Replace(d.block(recoverGuide, "accept-differences.sql"), "table=label", "table=parcel", 1))
+	d.succeed(strings.Replace(d.block(scriptsGuide, "accept-differences.sql"), "table=label", "table=parcel", 1))
 	d.finish([]string{labels}, "a", "b")
 }
 

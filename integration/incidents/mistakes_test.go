@@ -109,7 +109,7 @@ func shortRewindParksAnEvent(d *badDay) {
 	d.parkByShortRewind()
 	require.NotEqual(d.t, "0\n", d.runBlock(recoverStep(11), "undone.missing"))
 	d.requireComplaint("events are missing")
-	require.Contains(d.t, d.runBlock(recoverGuide, "event_id from undone.missing"), placed.ID)
+	require.Contains(d.t, d.runBlock(scriptsGuide, "event_id from undone.missing"), placed.ID)
 
 	d.putBack()
 	d.retry()
@@ -172,7 +172,7 @@ func fixNeedsARecovery(d *badDay) {
 	d.awaitIdle()
 	d.exec("update label set cents = 13 where event_id in (select event_id from idempotency_claim where claimed_at >= '" + fixed + "')")
 	second := recovery{fleet: d.fleet, since: fixed, rewindTo: fixed}
-	second.succeed(d.block(recoverGuide, "set since"))
+	second.succeed(d.block(scriptsGuide, "set since"))
 	second.replay()
 
 	second.requireMissing()
@@ -195,11 +195,11 @@ func eventsAreDeleted(d *badDay) {
 	d.exec(`update label set cents = 12, printed = '12;' where cents = 1200;
 		update order_state set cents = 12 where cents = 1200`)
 	d.since = firstReplay
-	d.succeed(d.block(recoverGuide, "set since"))
+	d.succeed(d.block(scriptsGuide, "set since"))
 	d.replay()
 
 	d.requireMissing()
-	d.step(recoverGuide, "put-back.sql", "HANDLER="+printLabels, "TABLES=parcel", "PUT_BACK_SQL=none")
+	d.step(scriptsGuide, "put-back.sql", "HANDLER="+printLabels, "TABLES=parcel", "PUT_BACK_SQL=none")
 	d.exec("update parcel set cents = 12 where cents = 1200")
 }
 

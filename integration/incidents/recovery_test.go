@@ -10,7 +10,10 @@ import (
 )
 
 const (
-	recoverGuide, replayGuide = "recover.md", "replay.md"
+	recoverGuide   = "recover.md"
+	reprocessGuide = "reprocess.md"
+	scriptsGuide   = "../recovery/README.md"
+	replayGuide    = "replay.md"
 
 	// countLabels changes the handler's counter by the rows of the chosen events. Unlike a deletion, it does harm if it is repeated.
 	countLabels = `update order_state set labels = labels %s (
@@ -24,7 +27,13 @@ var runbookVariables = []string{
 }
 
 // recoverStep names one step of the recovery runbook, so that a drill fails if a command moves to another step.
-func recoverStep(n int) string { return fmt.Sprint(recoverGuide, "#", n) }
+func recoverStep(n int) string {
+	// The first two steps fix rows in place, and the replay continues their numbering.
+	if n <= 2 {
+		return fmt.Sprint(recoverGuide, "#", n)
+	}
+	return fmt.Sprint(reprocessGuide, "#", n)
+}
 
 // recovery is a person who runs the blocks of the guide to a bad deployment under traffic, including those for the downstream handler.
 type recovery struct {
@@ -174,7 +183,7 @@ func (r *recovery) acceptDifferences(tables ...string) {
 	require.Contains(r.t, out, "row counts differ in "+strings.Join(tables, ", ")+";")
 
 	for _, table := range tables {
-		r.succeed(strings.ReplaceAll(r.block(recoverGuide, "accept-differences.sql"), "label", table))
+		r.succeed(strings.ReplaceAll(r.block(scriptsGuide, "accept-differences.sql"), "label", table))
 	}
 }
 
@@ -195,7 +204,7 @@ func (r *recovery) requireComplaint(text string) string {
 
 // putBack restores the missing events of the first handler, and returns the printed rows.
 func (r *recovery) putBack() string {
-	return r.succeed(r.block(recoverGuide, "put-back.sql"))
+	return r.succeed(r.block(scriptsGuide, "put-back.sql"))
 }
 
 // lackingRows compares the rows with the events that were sent. A refund has one row, and each other event has a label and a parcel.

@@ -136,7 +136,7 @@ func counterIsReset(d *drill) {
 	require.Equal(d.t, 2, d.count("label"))
 
 	for range 2 {
-		d.succeed(d.block(recoverStep(6), "reset-counts.sql") + d.undoBlock())
+		d.succeed(d.block(scriptsGuide, "reset-counts.sql") + d.undoBlock())
 		require.Equal(d.t, []string{"(1,5)"}, d.rows("customer"))
 	}
 	d.forget()
@@ -186,7 +186,7 @@ func sharedTableStopsTheUndo(d *drill) {
 	d.fail(d.undoBlock(), "rows written by "+returnLabels)
 	require.Equal(d.t, 4, d.count("label"))
 
-	d.runBlock(recoverStep(6), "condition=")
+	d.runBlock(scriptsGuide, "condition=")
 	d.undo()
 	d.deliver(labels, rightLabel, "a", "b")
 	d.finish([]string{labels, returnLabels}, "a", "b")
@@ -205,10 +205,10 @@ func sharedTableStopsTheCheck(d *drill) {
 	d.undo()
 	d.deliver(labels, rightLabel, "a", "b")
 	d.requireStop("row counts differ in label")
-	require.Contains(d.t, d.runBlock(recoverGuide, "show-differences.sql"), returnLabels)
+	require.Contains(d.t, d.runBlock(scriptsGuide, "show-differences.sql"), returnLabels)
 
-	d.runBlock(recoverGuide, "put-back-rows.sql")
-	require.Contains(d.t, d.runBlock(recoverGuide, "put-back-rows.sql"), "INSERT 0 0")
+	d.runBlock(scriptsGuide, "put-back-rows.sql")
+	require.Contains(d.t, d.runBlock(scriptsGuide, "put-back-rows.sql"), "INSERT 0 0")
 	d.finish([]string{labels, returnLabels}, "a", "b")
 }
 
@@ -233,7 +233,7 @@ func downstreamTableIsShared(d *drill) {
 	d.deliver(printLabels, insertParcel, id)
 	d.requireStop("row counts differ in parcel")
 
-	d.succeed(strings.Replace(d.block(recoverGuide, "put-back-rows.sql"), "table=label", "table=parcel", 1))
+	d.succeed(strings.Replace(d.block(scriptsGuide, "put-back-rows.sql"), "table=label", "table=parcel", 1))
 	require.Equal(d.t, want, d.rows("parcel"))
 	d.finish([]string{labels}, "a")
 }
@@ -268,7 +268,7 @@ func wrongColumnIsCorrected(d *drill) {
 	d.matchLabels("-v event_id=t.id")
 	require.Regexp(d.t, `label +\| +0\n`, d.succeed(d.undoBlock()))
 
-	d.runBlock(recoverGuide, "put-back.sql")
+	d.runBlock(scriptsGuide, "put-back.sql")
 	d.matchLabels("")
 	d.undo()
 	d.deliver(labels, rightLabel, "a")
@@ -307,7 +307,7 @@ func fixWritesFewerRows(d *drill) {
 	d.deliver(labels, rightLabel, "a", "b")
 	d.requireStop("label | 4 | 2 | 2")
 
-	d.runBlock(recoverGuide, "accept-differences.sql")
+	d.runBlock(scriptsGuide, "accept-differences.sql")
 	d.succeed(d.checkBlock())
 
 	// Neither the accepted difference nor the passed check covers a later loss.
@@ -318,7 +318,7 @@ func fixWritesFewerRows(d *drill) {
 	d.deliver(labels, rightLabel, "a", "b")
 	d.requireStop("row counts differ")
 
-	d.runBlock(recoverGuide, "accept-differences.sql")
+	d.runBlock(scriptsGuide, "accept-differences.sql")
 	d.finish([]string{labels}, "a", "b")
 }
 
@@ -370,11 +370,11 @@ func copiesAreLeftOver(d *drill) {
 	d.exec("drop table undone.this_recovery")
 	d.fail(d.block(recoverStep(5), "prepare.sql"), refusal)
 
-	require.Contains(d.t, d.runBlock(recoverGuide, "select since"), labels)
-	d.runBlock(recoverGuide, "rename to")
+	require.Contains(d.t, d.runBlock(scriptsGuide, "select since"), labels)
+	d.runBlock(scriptsGuide, "rename to")
 	d.undo()
 	d.deliver(labels, rightLabel, "b")
-	d.runBlock(recoverGuide, "accept-differences.sql")
+	d.runBlock(scriptsGuide, "accept-differences.sql")
 	d.finish([]string{labels}, "a", "b")
 }
 
@@ -416,7 +416,7 @@ func generatedColumnsArePutBack(d *drill) {
 	d.createSchema()
 	d.succeed(d.undoBlock())
 
-	d.runBlock(recoverGuide, "put-back.sql")
+	d.runBlock(scriptsGuide, "put-back.sql")
 	require.Equal(d.t, want, d.rows("label"))
 
 	d.undo()
@@ -440,7 +440,7 @@ func cascadeStopsTheUndo(d *drill) {
 	// The same list must work for putting the rows back, where the parents come first.
 	d.export("TABLES=line, label")
 	d.succeed(d.undoBlock())
-	d.runBlock(recoverGuide, "put-back.sql")
+	d.runBlock(scriptsGuide, "put-back.sql")
 	require.Equal(d.t, 2, d.count("line"))
 
 	d.undo()
@@ -459,11 +459,11 @@ func childTableIsInAnotherSchema(d *drill) {
 
 	d.createSchema()
 	d.export("TABLES=item,label")
-	d.runBlock(recoverStep(6), "table=item")
+	d.runBlock(scriptsGuide, "table=item")
 	d.undo()
 	d.deliver(labels, insert, "a")
 	d.requireStop("item | 2 | 1 | 1")
-	differences := d.succeed(strings.Replace(d.block(recoverGuide, "show-differences.sql"), "label", "item", 1))
+	differences := d.succeed(strings.Replace(d.block(scriptsGuide, "show-differences.sql"), "label", "item", 1))
 	require.Regexp(d.t, `b +\| +1 \| +0\n`, differences)
 
 	d.deliver(labels, insert, "b")

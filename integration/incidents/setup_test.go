@@ -11,7 +11,7 @@ import (
 
 // The other drills set runbookVariables themselves, so this one checks that a reader ends up with the same values.
 func variablesAreExported(d *drill) {
-	page := d.page(recoverGuide)
+	page := d.page(recoverGuide) + d.page(reprocessGuide) + d.page(scriptsGuide)
 	script := []string{find(d.t, "`(export PUT_BACK_SQL=.*?)`", page)}
 	for _, block := range regexp.MustCompile("```sh\n((?:export .*\n)+)```").FindAllStringSubmatch(page, -1) {
 		script = append(script, block[1])
@@ -28,12 +28,12 @@ func variableIsMissing(d *drill) {
 	d.createSchema()
 
 	d.requireVariables(d.block(recoverStep(5), "prepare.sql"))
-	d.requireVariables(d.block(recoverStep(6), "condition="))
+	d.requireVariables(d.block(scriptsGuide, "condition="))
 	d.requireVariables(d.block(recoverStep(7), "undo-downstream.sql"))
 	d.requireVariables(d.undoBlock())
 
 	d.undo()
-	d.requireVariables(d.block(recoverGuide, "put-back.sql"))
+	d.requireVariables(d.block(scriptsGuide, "put-back.sql"))
 
 	d.deliver(labels, rightLabel, "a")
 	d.requireVariables(d.block(recoverStep(12), "count-missing.sql"))

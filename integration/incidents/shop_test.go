@@ -287,7 +287,7 @@ func (s *shop) block(guide, text string) string {
 	return find(s.t, "```sh\n([^`]*"+text+"[^`]*)```", s.page(guide))
 }
 
-// page returns the text of a guide. With a name like "recover.md#5", it returns only that step.
+// page returns the text of a guide. With a name like "reprocess.md#5", it returns only that step.
 func (s *shop) page(guide string) string {
 	s.t.Helper()
 	file, step, hasStep := strings.Cut(guide, "#")

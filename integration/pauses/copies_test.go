@@ -10,7 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 )
 
-// The file docs/guides/pause.md advises a restart before a resume on NATS. Each copy of a bad event shows as a dead letter.
+// The file docs/guides/nats.md advises a restart before a resume on NATS. Each copy of a bad event shows as a dead letter.
 func TestRestartDropsCopiesOfNATS(t *testing.T) {
 	t.Parallel()
 	const copies, good = 40, 3

@@ -43,7 +43,7 @@ var outboxStuckAlert = &alert{
 		"Run `idempotency status` or open the library's web UI to see why the outbox is stuck. " +
 			"[Stuck outboxes](guides/operate.md#stuck-outboxes) explains each cause.",
 		"If the logs contain `outbox cannot`, fix the error in that line. " +
-			"If the broker is rejecting a message, see [When messages wait](guides/outbox.md#when-messages-wait).",
+			"If the broker is rejecting a message, see [The outbox is stuck](troubleshooting.md#the-outbox-is-stuck).",
 		"Otherwise, check that a running instance is forwarding this outbox. " +
 			"If forwarding can't keep up, set `outbox.WithKey` to publish concurrently.",
 	},

@@ -12,7 +12,7 @@ end $$;
 create or replace procedure undone.require_same_recovery(timestamptz) language plpgsql as $$
 begin
   if not exists (select from undone.this_recovery where since = $1) then
-    raise 'the schema undone was created for another SINCE; see "Copies from an earlier recovery" in docs/guides/recover.md';
+    raise 'the schema undone was created for another SINCE; see "Copies from an earlier recovery" in docs/recovery/README.md';
   end if;
 end $$;
 
@@ -78,7 +78,7 @@ begin
   where deleted.n > coalesce(copied.n_tup_ins, 0);
 
   if culprits is not null then
-    raise 'nothing was undone, because rows of % would be deleted without a copy; see "Child tables" in docs/guides/recover.md', culprits;
+    raise 'nothing was undone, because rows of % would be deleted without a copy; see "Child tables" in docs/recovery/README.md', culprits;
   end if;
 end $$;
 
@@ -96,7 +96,7 @@ begin
     where u.written_by = other.xmin and u.written_by <> own.xmin', copies) into writer;
 
   if writer is not null then
-    raise 'nothing was undone, because rows written by % would move to %; see "Shared tables" in docs/guides/recover.md', writer, copies;
+    raise 'nothing was undone, because rows written by % would move to %; see "Shared tables" in docs/recovery/README.md', writer, copies;
   end if;
 end $$;
 

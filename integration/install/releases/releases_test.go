@@ -38,6 +38,9 @@ var releases = []string{
 	debeziumRelease,
 	"b38fb6cc86f9e13efebf7887e859515ca67bebe2",
 	"e914bbd52c624af5c5ae3487998bd708200979c8",
+	"1084f974f2b415ac3863a6064b95aad2f63e86e7",
+	"554f2d804bcb3700ce3cae74343c106047a1b814",
+	"cd45882cfb37a368d29f0f42c3d777d28b5c2d03",
 }
 
 // parkingRelease is the first one with package parking.

@@ -15,8 +15,8 @@ import (
 )
 
 // This file matches subscribers and publishers to their handlers. Like [innermost], it depends on
-// how Watermill's router works internally. See "Reliance on call stacks and private fields" in
-// CONTRIBUTING.md for the tests that cover it.
+// how Watermill's router works internally. The doc comment of package compat lists the tests that
+// cover it.
 
 // decorate makes the router wrap each handler's publisher in a [publisher], and its subscriber in a
 // [subscription].

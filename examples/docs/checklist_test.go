@@ -1,0 +1,136 @@
+//go:build !docs
+
+package docs
+
+import (
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/IBM/sarama"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+)
+
+const (
+	productionExample = "../production/main.go"
+	validOrder        = `{"Address": "Main Street 1"}`
+	shippingLabels    = "select concat(string_agg(event_id, ' ' order by event_id)) from shipping_label"
+)
+
+func TestChecklistQuotesTheProductionExample(t *testing.T) {
+	t.Parallel()
+	oneLine := func(code string) string { return strings.Join(strings.Fields(code), " ") }
+	// The example lets Open create the tables, and the checklist shows the alternative.
+	example := oneLine(strings.Replace(readFile(t, productionExample), "postgres.Open", "postgres.New", 1))
+	excerpts := fence.FindAllStringSubmatch(pages(t)["docs/guides/production.md"], -1)
+
+	require.NotEmpty(t, excerpts)
+	for _, excerpt := range excerpts {
+		require.Contains(t, example, oneLine(excerpt[1]))
+	}
+}
+
+func TestProductionExample(t *testing.T) {
+	t.Parallel()
+	s := newServiceFrom(t, productionExample)
+	service := s.build()
+	process := service.start(s.env)
+
+	// The second event of O-2 has to wait behind the malformed one.
+	s.sendEvent("O-1/placed", validOrder)
+	s.sendEvent("O-1/placed", validOrder)
+	s.sendEvent("O-2/placed", "not JSON")
+	s.sendEvent("O-2/moved", validOrder)
+	s.sendEvent("O-3/placed", validOrder)
+
+	s.awaitAnswerOnceUp("/metrics", `idempotency_attempts_total\{.*"duplicate".*\} 1`)
+	await.Value(t, "2", s.query("select count(*)::text from idempotency_parked"))
+	await.Value(t, "O-1/placed O-3/placed", s.query(shippingLabels))
+	s.awaitAnswer("/idempotency/", "O-2/placed")
+	s.awaitAnswer("/health", "^200")
+
+	cli := commandtest.Build(t).With(s.env...)
+	cli.Succeeds(t, validOrder, "correct", "--yes", s.name+".create-label", "O-2/placed", "-")
+	await.Value(t, "O-1/placed O-2/moved O-2/placed O-3/placed", s.query(shippingLabels))
+
+	// SIGTERM arrives while a handler waits for a lock, which is released once the router is stopping.
+	lock, err := s.db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	defer func() { _ = lock.Rollback() }()
+	_, err = lock.ExecContext(t.Context(), "lock table shipping_label")
+	require.NoError(t, err)
+	s.sendEvent("O-4/placed", validOrder)
+	await.Value(t, "1", s.query("select count(*)::text from pg_locks where relation = 'shipping_label'::regclass and not granted"))
+	require.NoError(t, process.cmd.Process.Signal(syscall.SIGTERM))
+	require.NoError(t, lock.Rollback())
+	require.NoError(t, process.cmd.Wait(), readFile(t, process.log))
+
+	// On a slow machine, the grace period may have run out. The next instance finishes the event then.
+	process = service.start(s.env)
+	s.sendEvent("O-1/placed", validOrder)
+	s.sendEvent("O-5/placed", validOrder)
+	await.Value(t, "O-1/placed O-2/moved O-2/placed O-3/placed O-4/placed O-5/placed", s.query(shippingLabels))
+	await.Value(t, "0", s.query("select count(*)::text from idempotency_outbox"))
+	require.NotRegexp(t, "(ERROR|WARN) idempotency", process.stop())
+
+	require.ElementsMatch(t, []string{"O-1", "O-2", "O-2", "O-3", "O-4", "O-5"}, s.announcedOrders())
+}
+
+func TestSendCommandFeedsTheProductionExample(t *testing.T) {
+	t.Parallel()
+	s := newServiceFrom(t, productionExample)
+	process := s.build().start(s.env)
+	s.code = readFile(t, "../production/send/main.go")
+	send := exec.CommandContext(t.Context(), s.build().path(), "O-104", validOrder)
+	send.Env = s.env
+
+	out, err := send.CombinedOutput()
+
+	require.NoError(t, err, "%s", out)
+	s.awaitAnswerOnceUp("/metrics", `idempotency_attempts_total\{.*"processed".*\} 1`)
+	require.Equal(t, "order-placed/O-104", s.query(shippingLabels)())
+	process.stop()
+}
+
+// sendEvent publishes an event whose ID starts with its order's, as in "O-1/placed".
+func (s *service) sendEvent(eventID, payload string) {
+	s.t.Helper()
+	order, _, _ := strings.Cut(eventID, "/")
+	_, _, err := s.producer.SendMessage(&sarama.ProducerMessage{
+		Topic: s.name + "orders",
+		Key:   sarama.StringEncoder(order),
+		Value: sarama.StringEncoder(payload),
+		Headers: []sarama.RecordHeader{
+			{Key: []byte("event_id"), Value: []byte(eventID)},
+			{Key: []byte("order_id"), Value: []byte(order)},
+		},
+	})
+	require.NoError(s.t, err)
+}
+
+// announcedOrders returns the record key of every message in the topic of labels.
+func (s *service) announcedOrders() []string {
+	s.t.Helper()
+	topic := s.name + "labels"
+	partitions, err := s.client.Partitions(topic)
+	require.NoError(s.t, err)
+	consumer, err := sarama.NewConsumerFromClient(s.client)
+	require.NoError(s.t, err)
+
+	var orders []string
+	for _, partition := range partitions {
+		end, err := s.client.GetOffset(topic, partition, sarama.OffsetNewest)
+		require.NoError(s.t, err)
+		records, err := consumer.ConsumePartition(topic, partition, 0)
+		require.NoError(s.t, err)
+		for range end {
+			orders = append(orders, string(await.Receive(s.t, records.Messages()).Key))
+		}
+		require.NoError(s.t, records.Close())
+	}
+	return orders
+}
