@@ -46,7 +46,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 // If authorise trusts a header set by your proxy, make sure that only the proxy can reach the port,
 // or anyone could forge the header.
 //
-// See the [web UI reference] for what each page shows and what its buttons do.
+// See the [web UI reference] for details on the overview, search and error groups.
 //
 // [web UI reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/operator.md#web-ui
 func Handler(store Store, authorise Authorise) http.Handler {
