@@ -12,7 +12,13 @@ import (
 // on it, so the table's times follow the database's clock. An INSERT converts the due time by
 // adding the difference between the two clocks. It rounds that difference to whole seconds, or the
 // varying latency of statements would shuffle messages that are due at the same time. It then adds
-// half a second, so that the rounding can't make a message early.
+// half a second, so that the rounding can't make a message early. The conversion relies on the time
+// that the INSERT sees, so a long wait for a table lock can add to the delay.
+//
+// Messages move in order of their due second and then their ID, but that order has exceptions. A
+// message that's already due skips this table, so it can overtake overdue ones. A message that
+// commits after its due time follows those that have moved in the meantime. And if the clocks
+// differ or an INSERT is slow, messages with the same due time can end up in different seconds.
 type delayedTable interface {
 	// tableName returns the schema-qualified name of the table.
 	tableName() string

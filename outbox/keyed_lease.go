@@ -56,7 +56,8 @@ func (f *keyedForwarder) standBy() {
 
 // shouldYield reports whether to release the lease so that another instance can try. A failure
 // doesn't show whether the message or this instance's publisher is to blame, so any failure leads
-// to yielding eventually, and sooner if nothing has succeeded.
+// to yielding eventually, and sooner if nothing has succeeded. Each yield holds up the other
+// ordering keys for about half a second.
 func (f *keyedForwarder) shouldYield() bool {
 	if !f.hasLease() || !f.hasFailed {
 		return false

@@ -139,7 +139,8 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 //
 // A CQRS bus sets the message's context for you. If you build a message yourself, pass the
 // handler's context to SetContext, or the message will go out before the commit and stay published
-// even if the handler rolls back.
+// even if the handler rolls back. To publish before the commit on purpose, use the broker's
+// publisher directly.
 //
 // A stored message needs a nonempty topic and UTF-8 metadata. Its context isn't stored, so put
 // anything the broker's marshaler needs in the metadata.

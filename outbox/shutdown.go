@@ -67,7 +67,7 @@ type drainResult struct {
 //
 // Messages that don't go out in time stay in the table until another instance forwards them or the
 // service restarts. Shutdown logs how many are left. With [WithDelays], it also forwards up to 100
-// messages that have fallen due, but never waits for the others.
+// messages that have fallen due, but never waits for the others or includes them in that count.
 //
 // Some publishers, such as GoChannel, silently drop messages once the handlers have stopped.
 // Shutdown therefore forwards only to [publishers it knows are safe]: amqpmessage.NewPublisher, and

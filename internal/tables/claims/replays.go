@@ -17,6 +17,7 @@ type RecordReader func(ctx context.Context, query string) (record *idempotency.R
 
 // Peek is a shortcut for subscribers that are replaying old events. After a run of duplicates, it
 // reads the event's record without beginning a transaction. At other times, it does nothing.
+// A duplicate then takes just one round trip, unless a proxy routes reads to a standby.
 //
 // A nil record doesn't mean that the event is new, since another transaction may be about to commit
 // its claim. Only an insert waits for that, so the caller must go on to insert the claim.
