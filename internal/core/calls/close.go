@@ -13,6 +13,10 @@ import (
 // Close must be called when the delivery ends. It makes a last effort to save what only this
 // delivery knows: a response that isn't in the ledger yet, or that a recorded call was never made.
 // Other deliveries would otherwise have to treat those calls as uncertain.
+//
+// While the event is held, its attempts keep trying to save the response, even after the call's
+// Timeout has made it count as uncertain. Once the event is parked or returned to the broker, Close
+// gives up after [limits.LedgerGrace].
 func (c *Calls) Close(ctx context.Context) error {
 	hasUnsavedResponse := c.pending != nil && c.pending.hasResponseToSave()
 	if !hasUnsavedResponse && len(c.unmade) == 0 {

@@ -94,7 +94,7 @@ func (r *Retention) purgeIfDue(subscriberID string, trigger purgeTrigger) {
 
 // purge deletes expired claims until none are left or the next purge takes over. The deadline on
 // each pass is only there to stop one that hangs, so a pass that times out while making progress is
-// followed by another.
+// followed by another. A pass that times out without deleting anything is logged as a failure.
 func (r *Retention) purge(subscriberID string, run purgeRun) {
 	fields := watermill.LogFields{"subscriber": subscriberID}
 

@@ -13,6 +13,11 @@ import (
 
 // Health returns an error that describes the held messages, or nil if there are none. It implements
 // the root package's Middleware.Health.
+//
+// A message appears here at about the same time as in the log. Failed attempts, an invalid setup
+// and a full parking table are reported once they have lasted [limits.NoticeableWait], and an
+// exhausted pool when the store gives up waiting for a connection. Endless redeliveries take
+// [limits.NoProgress], as does a handler, call, publisher, claim or COMMIT that hangs.
 func (h *Holds) Health() error {
 	now := time.Now()
 	holds := h.reportable(now)
