@@ -232,7 +232,7 @@ func (b *batchTest) checkFailedBatch(got *run) *finding {
 				problem: b.description() + " failed, even though the same events succeed one at a time",
 				cause: failure +
 					"; ordered batches often contain several events for the same row, so most batches would fail; " +
-					fixMergeInOrder + "; see docs/guides/testing.md#batches",
+					fixMergeInOrder + "; see docs/guides/batches.md#testing",
 			}
 		}
 	}

@@ -103,7 +103,7 @@ func (b *batchTest) diffOutcomes(want, got *run) []difference {
 // explainBatch returns the likely cause and the fix for a batch with the wrong outcome.
 func (b *batchTest) explainBatch(got *run, diffs []difference) string {
 	const ifIntended = "; if the difference is intended, ignore it with Service.MayDiffer; " +
-		"see docs/guides/testing.md#batches"
+		"see docs/guides/batches.md#testing"
 
 	fix := "group the events by row and sum their values before writing"
 	if b.kind == orderedBatches {

@@ -5,6 +5,7 @@ package docs
 import (
 	"errors"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -57,15 +58,20 @@ func TestOnlyTheCurrentDeadlineCancelsAnOrder(t *testing.T) {
 	// The nanoseconds would keep a due time from matching its column.
 	start := time.Now().Truncate(time.Second).Add(123_456_789)
 	s.router.AddConsumerHandler("schedule", "orders", s.broker, func(msg *message.Message) error {
-		wait, err := time.ParseDuration(msg.Metadata.Get("wait"))
-		return errors.Join(err, setDeadline(msg.Context(), s.db, s.publisher, string(msg.Payload), start.Add(wait)))
+		var errs []error
+		for text := range strings.SplitSeq(msg.Metadata.Get("wait"), ",") {
+			wait, err := time.ParseDuration(text)
+			errs = append(errs, err, setDeadline(msg.Context(), s.db, s.publisher, string(msg.Payload), start.Add(wait)))
+		}
+		return errors.Join(errs...)
 	})
 	s.router.AddConsumerHandler("cancel", "payment-deadlines", s.broker, func(msg *message.Message) error {
 		return cancelIfStillDue(s.db, msg)
 	})
 	run(t, s.router)
 
-	deadlines := map[string][]string{"earlier": {"2h", "1h"}, "later": {"1h", "2h"}, "lifted": {"1h"}, "unchanged": {"1h"}}
+	// One event sets both deadlines of the order "later", as happens when a replay computes another due time.
+	deadlines := map[string][]string{"earlier": {"2h", "1h"}, "later": {"1h,2h"}, "lifted": {"1h"}, "unchanged": {"1h"}}
 	for order, waits := range deadlines {
 		for _, wait := range waits {
 			msg := message.NewMessage(order+"/"+wait, []byte(order))

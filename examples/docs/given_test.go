@@ -88,7 +88,7 @@ var (
 	idem            *idempotency.Middleware
 	router          *message.Router
 	logger          watermill.LoggerAdapter
-	publisher       message.Publisher
+	publisher       *outbox.Publisher
 	subscriber      message.Subscriber
 	brokerPublisher message.Publisher
 	handle          message.NoPublishHandlerFunc

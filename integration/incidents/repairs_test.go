@@ -256,10 +256,10 @@ func orderingKeyIsFlooded(f *fleet) {
 		f.awaitCount(from, min(keyLimit, len(left)))
 		f.awaitParked(left[0].ID)
 		id := left[0].ID
-		f.step("parking.md", "discard-key", "EVENT_ID="+id, "TOKEN="+find(f.t, `token +(\S+)`, f.run("parked", id)))
+		f.step("operate.md", "discard-key", "EVENT_ID="+id, "TOKEN="+find(f.t, `token +(\S+)`, f.run("parked", id)))
 	}
 
-	changes, copied := f.runBlock("parking.md", "idempotency changes"), string(must(os.ReadFile(filepath.Join(f.dir, "copy.json"))))
+	changes, copied := f.runBlock("operate.md", "idempotency changes"), string(must(os.ReadFile(filepath.Join(f.dir, "copy.json"))))
 	for _, e := range worthless {
 		require.Regexp(f.t, e.ID+`\b.*`+f.positions[e.ID]+`\b`, changes)
 		require.Contains(f.t, copied, string(must(json.Marshal(must(json.Marshal(e))))), "the payload of "+e.ID)
