@@ -31,7 +31,8 @@ func TestCalls(t *testing.T) {
 			[]string{`the recorded effects were ["charge of O-104" "charge of O-104"] instead of ["charge of O-104"]`, "make the call with Call.Once"},
 			func(provider charge) charge { return provider },
 		},
-		{"with Once and a random key", []string{handlertest.NotProcessed, "payment.capture"}, func(provider charge) charge {
+		// On a slow machine, Run's timeout expires before the middleware gives up on the handler. Either finding blames the key.
+		{"with Once and a random key", []string{handlertest.NotProcessed, "operation key"}, func(provider charge) charge {
 			call := newCall(provider)
 			return func(ctx context.Context, order string) (string, error) {
 				return call.Once(ctx, watermill.NewUUID(), order)
