@@ -47,7 +47,7 @@ func TestProductionExample(t *testing.T) {
 	s.sendEvent("O-2/moved", validOrder)
 	s.sendEvent("O-3/placed", validOrder)
 
-	s.awaitAnswerOnceUp("/metrics", `idempotency_attempts_total\{.*"duplicate".*\} 1`)
+	s.awaitAnswer("/metrics", `idempotency_attempts_total\{.*"duplicate".*\} 1`)
 	await.Value(t, "2", s.query("select count(*)::text from idempotency_parked"))
 	await.Value(t, "O-1/placed O-3/placed", s.query(shippingLabels))
 	s.awaitAnswer("/idempotency/", "O-2/placed")
@@ -57,7 +57,7 @@ func TestProductionExample(t *testing.T) {
 	cli.Succeeds(t, validOrder, "correct", "--yes", s.name+".create-label", "O-2/placed", "-")
 	await.Value(t, "O-1/placed O-2/moved O-2/placed O-3/placed", s.query(shippingLabels))
 
-	// SIGTERM arrives while a handler waits for a lock, which is released once the router is stopping.
+	// SIGTERM arrives while a handler waits for a lock, which the test releases right afterward.
 	lock, err := s.db.BeginTx(t.Context(), nil)
 	require.NoError(t, err)
 	defer func() { _ = lock.Rollback() }()
@@ -92,7 +92,7 @@ func TestSendCommandFeedsTheProductionExample(t *testing.T) {
 	out, err := send.CombinedOutput()
 
 	require.NoError(t, err, "%s", out)
-	s.awaitAnswerOnceUp("/metrics", `idempotency_attempts_total\{.*"processed".*\} 1`)
+	s.awaitAnswer("/metrics", `idempotency_attempts_total\{.*"processed".*\} 1`)
 	require.Equal(t, "order-placed/O-104", s.query(shippingLabels)())
 	process.stop()
 }
@@ -101,16 +101,7 @@ func TestSendCommandFeedsTheProductionExample(t *testing.T) {
 func (s *service) sendEvent(eventID, payload string) {
 	s.t.Helper()
 	order, _, _ := strings.Cut(eventID, "/")
-	_, _, err := s.producer.SendMessage(&sarama.ProducerMessage{
-		Topic: s.name + "orders",
-		Key:   sarama.StringEncoder(order),
-		Value: sarama.StringEncoder(payload),
-		Headers: []sarama.RecordHeader{
-			{Key: []byte("event_id"), Value: []byte(eventID)},
-			{Key: []byte("order_id"), Value: []byte(order)},
-		},
-	})
-	require.NoError(s.t, err)
+	s.publish("orders", order, eventID, payload)
 }
 
 // announcedOrders returns the record key of every message in the topic of labels.

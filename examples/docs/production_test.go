@@ -78,19 +78,15 @@ func (s *service) sendOrders(orders ...string) {
 	}
 }
 
+// awaitAnswer waits until the service is listening and a path's response matches a pattern.
 func (s *service) awaitAnswer(path, want string) {
-	s.t.Helper()
-	await.True(s.t, func() bool { return regexp.MustCompile(want).MatchString(get(s.t, s.address+path)) }, "%s lacks %s", path, want)
-}
-
-// awaitAnswerOnceUp is like awaitAnswer, for a service that may not be listening yet.
-func (s *service) awaitAnswerOnceUp(path, want string) {
 	s.t.Helper()
 	await.True(s.t, func() bool {
 		conn, err := net.Dial("tcp", s.address)
 		return err == nil && conn.Close() == nil
 	}, "the service isn't listening")
-	s.awaitAnswer(path, want)
+
+	await.True(s.t, func() bool { return regexp.MustCompile(want).MatchString(get(s.t, s.address+path)) }, "%s lacks %s", path, want)
 }
 
 // get returns the status and the body of a response.

@@ -129,8 +129,14 @@ func (s *service) migrate() {
 // send publishes an event about an order, with further metadata as pairs of name and value. All events share one partition.
 func (s *service) send(topic, order string, metadata ...string) {
 	s.t.Helper()
-	record := &sarama.ProducerMessage{Topic: s.name + topic, Key: sarama.StringEncoder(order), Value: sarama.StringEncoder(order)}
-	metadata = append(metadata, "event_id", topic+"/"+order, "order_id", order)
+	s.publish(topic, order, topic+"/"+order, order, metadata...)
+}
+
+// publish is like send, for a test that chooses the event ID and payload.
+func (s *service) publish(topic, order, eventID, payload string, metadata ...string) {
+	s.t.Helper()
+	record := &sarama.ProducerMessage{Topic: s.name + topic, Key: sarama.StringEncoder(order), Value: sarama.StringEncoder(payload)}
+	metadata = append(metadata, "event_id", eventID, "order_id", order)
 	for i := 0; i < len(metadata); i += 2 {
 		record.Headers = append(record.Headers, sarama.RecordHeader{Key: []byte(metadata[i]), Value: []byte(metadata[i+1])})
 	}
