@@ -2,11 +2,13 @@ package handlers
 
 import (
 	"context"
+	"strings"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
@@ -62,6 +64,9 @@ func TestCalls(t *testing.T) {
 			}, handlertest.OrderPlaced("O-104"))
 
 			handlertest.RequireParts(t, finding, h.finds...)
+			if strings.Contains(finding, handlertest.NotProcessed) {
+				require.Regexp(t, `payment\.capture|didn't finish within`, finding, "only a timeout may leave out the call's name")
+			}
 		})
 	}
 }
