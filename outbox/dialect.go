@@ -42,7 +42,7 @@ type dialect interface {
 	lastOffset(ctx context.Context, q querier) (int64, error)
 
 	// list returns the offsets and sizes of up to limit messages in the range (after, last], in
-	// order.
+	// order. If it returns a message, it also returns that transaction's earlier ones in the range.
 	list(ctx context.Context, q querier, after, last int64, limit int) ([]entry, error)
 
 	// load returns the messages with the given offsets, in order, omitting any that no longer

@@ -58,7 +58,7 @@ func TestDelaysAreRefusedOnVitess(t *testing.T) {
 var goldenAnswers = goldentest.Answers{
 	"select version()":         {"8.4.2"},
 	"show columns":             {"", "", "", "", "", "STORED GENERATED"},
-	"pg_postmaster_start_time": {"1", "shop"},
+	"current_database()::text": {"1", "shop"},
 	"select @@hostname":        {"", "", ""},
 	"select count(*),":         {1, 1},
 	"@@read_only":              {1, true, "0"},

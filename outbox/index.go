@@ -45,6 +45,11 @@ type index struct {
 	// scanned contains the indexed offsets that the current scan has seen in the table.
 	scanned offsetSet
 
+	// skipped contains the offsets that the scan has seen but not added. They move to skippedBefore
+	// when the scan ends or starts over.
+	skipped       offsetSet
+	skippedBefore offsetSet
+
 	scan tableScan
 }
 

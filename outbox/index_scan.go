@@ -22,6 +22,10 @@ const (
 // Transactions don't commit in offset order, so a new message can appear anywhere, and every scan
 // has to start from the beginning. It stops at the message that was last when it started, or a
 // later message could overtake one that was still uncommitted when the scan went past.
+//
+// That isn't enough for a transaction that commits between two pages, since the scan then sees its
+// later messages but has missed the earlier ones. Beyond the first page, the scan therefore skips a
+// new message and starts over. By the time it sees the message again, it has seen the earlier ones.
 type tableScan struct {
 	// The scan has yet to list the offsets in the range (after, last]. Both are zero before its
 	// first step.
@@ -36,8 +40,8 @@ type tableScan struct {
 	added int
 	known int
 
-	// skipsNew is set when the index is full. It stays set for the rest of the scan, or a later
-	// message could overtake one that was skipped.
+	// skipsNew is set when the index is full, or a message has been skipped. It stays set until the
+	// scan starts over, or a later message could overtake one that was skipped.
 	skipsNew bool
 }
 
@@ -47,10 +51,11 @@ type scanStep struct {
 	// scan is the scan's state after this step.
 	scan tableScan
 
-	// knownOffsets lists the messages that were already indexed, and newMessages those that
-	// weren't.
-	knownOffsets []int64
-	newMessages  []storedMessage
+	// knownOffsets lists the messages that were already indexed, newMessages those to add, and
+	// skippedOffsets those that can't be added yet.
+	knownOffsets   []int64
+	newMessages    []storedMessage
+	skippedOffsets []int64
 }
 
 // needsScanStep reports whether the index is short of work, and a scan is in progress.
@@ -68,13 +73,12 @@ func (idx *index) timeToNextScan() time.Duration {
 }
 
 // readStep reads the next step of the scan without changing the index. If no scan is in progress, it
-// starts one over the offsets in waiting, the range that holds the messages still to be forwarded.
+// starts one that ends at the last of the waiting messages.
 func (idx *index) readStep(ctx context.Context, d dialect, q querier, waiting offsetRange) (*scanStep, error) {
 	step := &scanStep{scan: idx.scan}
 
 	if !step.scan.hasStarted() {
 		step.scan.startAt = time.Now()
-		step.scan.after = waiting.beforeFirst()
 		step.scan.last = waiting.last.Int64
 	}
 	if idx.isFull() {
@@ -90,10 +94,11 @@ func (idx *index) readStep(ctx context.Context, d dialect, q querier, waiting of
 	}
 
 	// The new messages have to be loaded to compute their ordering keys. If they don't all fit in
-	// memory, rewind the scan so that the next step picks up the rest.
+	// memory, rewind the scan so that the next step lists the rest again.
 	offsets := offsetsWithin(newEntries, pageSize, maxBatchBytes)
 	if len(offsets) < len(newEntries) {
 		step.scan.after = offsets[len(offsets)-1]
+		step.scan.skipsNew = false // Nothing was skipped up to here.
 	}
 
 	step.newMessages, err = d.load(ctx, q, offsets)
@@ -103,12 +108,13 @@ func (idx *index) readStep(ctx context.Context, d dialect, q querier, waiting of
 	return step, nil
 }
 
-// listUntilNew advances step a page at a time until it finds messages that aren't indexed yet, and
+// listUntilNew advances step a page at a time until it finds messages to add to the index, and
 // returns those. It returns none if it first reaches maxPagesPerStep or the end of the scan.
 func (idx *index) listUntilNew(ctx context.Context, d dialect, q querier, step *scanStep) ([]entry, error) {
 	scan := &step.scan
 
 	for pages := 0; pages < maxPagesPerStep && !scan.isAtEnd(); pages++ {
+		isFirstPage := scan.after == 0
 		page, err := d.list(ctx, q, scan.after, scan.last, pageSize)
 		if err != nil {
 			return nil, err
@@ -122,9 +128,15 @@ func (idx *index) listUntilNew(ctx context.Context, d dialect, q querier, step *
 
 		var newEntries []entry
 		for _, e := range page {
-			if idx.indexed.has(e.offset) {
+			mayHaveMissedEarlier := !isFirstPage && !idx.skippedBefore.has(e.offset)
+
+			switch {
+			case idx.indexed.has(e.offset):
 				step.knownOffsets = append(step.knownOffsets, e.offset)
-			} else if !scan.skipsNew {
+			case scan.skipsNew || mayHaveMissedEarlier:
+				scan.skipsNew = true
+				step.skippedOffsets = append(step.skippedOffsets, e.offset)
+			default:
 				newEntries = append(newEntries, e)
 			}
 		}
@@ -144,23 +156,42 @@ func (idx *index) applyStep(step *scanStep, hashKey func(storedMessage) uint64) 
 	for _, stored := range step.newMessages {
 		idx.add(hashKey(stored), stored)
 	}
+	for _, offset := range step.skippedOffsets {
+		idx.skipped.add(offset)
+	}
 
 	idx.scan = step.scan
 	idx.scan.added += len(step.newMessages)
 	idx.scan.known += len(step.knownOffsets)
-	if idx.scan.isAtEnd() {
+	if idx.scan.isAtEnd() || idx.hasSkippedEnough() {
 		idx.finishScan()
 	}
 }
 
-// finishScan removes the messages that have left the table and schedules the next scan.
+// hasSkippedEnough reports whether the scan can stop short, so that forwarding doesn't stall while it
+// lists the rest of a large backlog. Starting over means listing the indexed messages again, which
+// is worthwhile once there are as many to add.
+func (idx *index) hasSkippedEnough() bool {
+	hasSeenAllIndexed := idx.scanned.count == idx.indexed.count
+	return idx.scan.skipsNew && hasSeenAllIndexed && idx.skipped.count >= idx.indexed.count
+}
+
+// finishScan removes the messages that have left the table. It then starts the scan over if there
+// are skipped messages to add, or else schedules the next scan.
 func (idx *index) finishScan() {
 	if idx.scanned.count != idx.indexed.count {
 		idx.removeUnscanned()
 	}
 	idx.indexed = idx.scanned
 	idx.scanned = offsetSet{}
+	idx.skippedBefore = idx.skipped
+	idx.skipped = offsetSet{}
 
+	if idx.scan.skipsNew && !idx.isFull() {
+		idx.scan.after = 0
+		idx.scan.skipsNew = false
+		return
+	}
 	idx.scan = tableScan{startAt: idx.scan.nextStart()}
 }
 

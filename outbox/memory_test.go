@@ -1,7 +1,6 @@
 package outbox
 
 import (
-	"context"
 	"slices"
 	"testing"
 
@@ -49,18 +48,4 @@ func TestIndexCountsBytes(t *testing.T) {
 	s, err = x.readStep(t.Context(), table, nil, offsetRange{})
 	require.NoError(t, err)
 	require.Empty(t, s.newMessages)
-}
-
-// listed is a table of one page.
-type listed struct {
-	dialect
-	entries []entry
-}
-
-func (l listed) list(context.Context, querier, int64, int64, int) ([]entry, error) {
-	return l.entries, nil
-}
-
-func (listed) load(_ context.Context, _ querier, offsets []int64) ([]storedMessage, error) {
-	return make([]storedMessage, len(offsets)), nil
 }

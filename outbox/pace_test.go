@@ -323,8 +323,10 @@ func TestBlockedBacklogMakesPassesLessFrequent(t *testing.T) {
 			pass(outbox.PassInterval)
 		}
 
+		// A scan that finds new messages lists the backlog twice, so one starts every eight intervals.
 		require.EqualValues(t, 4, trace.transactions.Load())
-		require.Greater(t, len(broker.messages), 12)
+		pass(8 * outbox.PassInterval)
+		require.Len(t, broker.messages, 17)
 	})
 }
 

@@ -204,8 +204,8 @@ func (postgreSQL) locate(ctx context.Context, q querier) (location, error) {
 
 // checkPrivileges uses EXPLAIN, which checks a statement's privileges without running it.
 func (p postgreSQL) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
-	args := pgTakeBatchArgs(allOffsets())
-	if _, err := tx.ExecContext(ctx, "explain "+p.expand(pgTakeBatchQuery), args...); err != nil {
+	query, args := p.buildTakeBatch()
+	if _, err := tx.ExecContext(ctx, "explain "+query, args...); err != nil {
 		return err
 	}
 
@@ -297,19 +297,37 @@ func (p postgreSQL) lastOffset(ctx context.Context, q querier) (int64, error) {
 }
 
 func (p postgreSQL) list(ctx context.Context, q querier, after, last int64, limit int) ([]entry, error) {
+	const (
+		selectEntries = `select "offset", coalesce({payloadSize}, 0) from {table}
+		where `
+		inPage = `"offset" > $1 and "offset" <= cast($2 as bigint) order by "offset" limit $3`
+	)
+
 	isFirstPage := after == 0
 	if isFirstPage {
-		waiting, err := p.searchRange(ctx, q)
-		if err != nil || waiting.isEmpty() {
-			return nil, err
+		query, args := p.fromStart(selectEntries+`{fromStart} and `+inPage, after, last, limit)
+		return queryEntries(ctx, q, query, args...)
+	}
+	return queryEntries(ctx, q, p.expand(selectEntries+inPage), after, last, limit)
+}
+
+// fromStart builds a statement that reads the table's first messages and has three arguments of its
+// own. It replaces {fromStart} with a condition that skips the deleted rows before the bookmark.
+//
+// The statement has to find its starting point and read in the same snapshot. Suppose a transaction
+// has stored offsets 1 and 3, and commits just after an earlier statement found 2 to be the first.
+// Reading from 2 would then forward 3 ahead of 1.
+func (p postgreSQL) fromStart(statement string, args ...any) (string, []any) {
+	condition := "true"
+	if p.bookmarks != nil {
+		if current := p.bookmarks.current.Load(); current != nil {
+			condition = `"offset" >= ` + p.bookmarks.startSubquery
+			args = append(args, current.args()...)
 		}
-		after = waiting.beforeFirst()
-		last = min(last, waiting.last.Int64)
 	}
 
-	const query = `select "offset", coalesce({payloadSize}, 0) from {table}
-		where "offset" > $1 and "offset" <= $2 order by "offset" limit $3`
-	return queryEntries(ctx, q, p.expand(query), after, last, limit)
+	before, after, _ := strings.Cut(statement, "{fromStart}")
+	return p.expand(before) + condition + p.expand(after), args
 }
 
 // pgOffsetInList matches the rows whose offset is in the comma-separated list $1.

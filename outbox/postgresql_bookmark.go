@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"math"
 	"strconv"
 	"sync/atomic"
@@ -66,8 +67,8 @@ func (b bookmark) args() []any {
 
 // offsetRange holds the lowest and highest offsets in the table. Both are NULL if it's empty.
 //
-// A later statement that starts reading at first must also stop at last. Otherwise, it could see a
-// new message but miss an earlier one that has been committed below first in the meantime.
+// A later statement must not start reading messages at first, since a transaction may have
+// committed in the meantime with messages on both sides of it. See [postgreSQL.fromStart].
 type offsetRange struct {
 	first sql.NullInt64
 	last  sql.NullInt64
@@ -77,18 +78,15 @@ func (r offsetRange) isEmpty() bool {
 	return !r.first.Valid
 }
 
-// beforeFirst returns the offset after which [dialect.list] has to start. The outbox only creates
-// positive offsets.
-func (r offsetRange) beforeFirst() int64 {
-	return max(r.first.Int64, 1) - 1
-}
-
 // bookmarker keeps the [bookmark] for one table. It's safe for concurrent use, since an older
 // bookmark that replaces a newer one only makes the next poll read more rows.
 type bookmarker struct {
 	// rangeQuery and peekQuery take a bookmark's fields as their arguments.
 	rangeQuery string
 	peekQuery  string
+
+	// startSubquery takes a bookmark's fields as $4 to $7.
+	startSubquery string
 
 	// current is nil until the first poll, and after a failed transaction.
 	current atomic.Pointer[bookmark]
@@ -102,16 +100,26 @@ const (
 		and transaction_id < pg_snapshot_xmax(pg_current_snapshot())`
 )
 
-// pgRangeQuery selects the [offsetRange] and the fields of a new [bookmark]. Its arguments are the
-// epoch, sequenceValue, floor and snapshot of the previous one. Adding zero keeps the planner from
-// finding a minimum through the index of offsets, which would read the deleted rows.
-const pgRangeQuery = `with server as materialized (
-		select {epoch} as epoch, {sequenceValue} as sequence_value
-	), start as (
-		select case when epoch = $1::bigint and sequence_value >= $2::bigint then least(cast($3 as bigint),
+// pgServerQuery selects what a [bookmark] is checked against.
+const pgServerQuery = `select {epoch} as epoch, {sequenceValue} as sequence_value`
+
+// pgStartQuery uses a [bookmark] to select an offset below which its statement can see no message.
+// Adding zero keeps the planner from finding a minimum through the index of offsets, which would
+// read the deleted rows.
+const pgStartQuery = `select case when epoch = {savedEpoch} and sequence_value >= {savedSequenceValue} then least({floor},
 			(select min("offset" + 0) from {table} where ` + pgWasRunning + `),
 			(select min("offset" + 0) from {table} where ` + pgIsNewer + `))
-		else '-9223372036854775808' end from server
+		else '-9223372036854775808' end from server`
+
+const pgStartSubquery = `(with server as (` + pgServerQuery + `)
+		` + pgStartQuery + `)`
+
+// pgRangeQuery selects the [offsetRange] and the fields of a new [bookmark]. Its arguments are the
+// epoch, sequenceValue, floor and snapshot of the previous one.
+const pgRangeQuery = `with server as materialized (
+		` + pgServerQuery + `
+	), start as (
+		` + pgStartQuery + `
 	), first as materialized (
 		select "offset" from {table} where "offset" >= (table start) order by "offset" limit 1
 	)
@@ -140,16 +148,27 @@ const pgBookmarkPeek = `case
 	else 0 end`
 
 func newBookmarker(table, epoch, sequenceValue string) *bookmarker {
-	names := tables.Placeholders{
-		"table":         table,
-		"epoch":         epoch,
-		"sequenceValue": sequenceValue,
-		"snapshot":      "$4::text::pg_snapshot",
-		"maxLag":        strconv.Itoa(maxBookmarkLag),
-		"hasMessages":   strconv.Itoa(pgPeekHasMessages),
-		"stale":         strconv.Itoa(pgPeekStaleBookmark),
+	// The bookmark's fields are four consecutive parameters of the statement.
+	expand := func(statement string, firstParam int) string {
+		return tables.Placeholders{
+			"table":              table,
+			"epoch":              epoch,
+			"sequenceValue":      sequenceValue,
+			"savedEpoch":         fmt.Sprintf("$%d::bigint", firstParam),
+			"savedSequenceValue": fmt.Sprintf("$%d::bigint", firstParam+1),
+			"floor":              fmt.Sprintf("cast($%d as bigint)", firstParam+2),
+			"snapshot":           fmt.Sprintf("$%d::text::pg_snapshot", firstParam+3),
+			"maxLag":             strconv.Itoa(maxBookmarkLag),
+			"hasMessages":        strconv.Itoa(pgPeekHasMessages),
+			"stale":              strconv.Itoa(pgPeekStaleBookmark),
+		}.Expand(statement)
 	}
-	return &bookmarker{rangeQuery: names.Expand(pgRangeQuery), peekQuery: names.Expand(pgPeekQuery(pgBookmarkPeek))}
+
+	return &bookmarker{
+		rangeQuery:    expand(pgRangeQuery, 1),
+		peekQuery:     expand(pgPeekQuery(pgBookmarkPeek), 1),
+		startSubquery: expand(pgStartSubquery, 4),
+	}
 }
 
 // advance returns the range of the waiting messages and moves the bookmark up to them. It must run

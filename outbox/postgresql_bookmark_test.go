@@ -49,15 +49,18 @@ func TestFullScanComesOnTimeDespitePolls(t *testing.T) {
 	})
 }
 
-// A late commit and its successor arrive between finding the range of offsets and reading it.
-func TestBatchHasNoSuccessorOfAMissedCommit(t *testing.T) {
+// A late commit and its successor arrive between finding the range of offsets and reading it. The
+// late transaction has one message before that range, and one inside it.
+func TestBatchIncludesALateCommit(t *testing.T) {
 	t.Parallel()
 	stepByStep(t, func(t *testing.T, s *stepper) {
 		insert := func(word string) string { return strings.Replace(insertOneMessage, "'', ''", "'', '"+word+"'", 1) }
 
 		for _, d := range []dialect{s.pg, postgreSQLUnleased{s.pg}} {
-			late := s.begin(t, insert("late"))
-			s.exec(t, insert("other"))
+			late := s.begin(t, insert("late1"))
+			s.exec(t, insert("other1"))
+			require.NoError(t, execute(t.Context(), late, s.pg.expand(insert("late2"))))
+			s.exec(t, insert("other2"))
 			s.pool.On(`^with next|^select "offset", coalesce`, func(statement string) string {
 				s.pool.Reset()
 				require.NoError(t, late.Commit())
@@ -75,7 +78,7 @@ func TestBatchHasNoSuccessorOfAMissedCommit(t *testing.T) {
 				}
 			}
 
-			require.Equal(t, []string{"other", "late", "successor"}, forwarded, "%T", d)
+			require.Equal(t, []string{"late1", "other1", "late2", "other2", "successor"}, forwarded, "%T", d)
 		}
 	})
 }
@@ -190,6 +193,18 @@ func TestFirstPageKeepsItsLimits(t *testing.T) {
 			require.Equal(t, []int64{1, 2}, offsetsWithin(page, maxBatchMessages, maxBatchBytes))
 		}
 	})
+}
+
+func TestListAcceptsAnIntegerOffsetColumn(t *testing.T) {
+	t.Parallel()
+	box, p := openInSchema(t, pgtest.Schema(t))
+	const alter = `alter table {table} alter "offset" type integer`
+	require.NoError(t, execute(t.Context(), box.db, p.expand(alter), p.expand(insertOneMessage)))
+
+	batch, err := queryInTx(t.Context(), box, postgreSQLUnleased{p}.takeBatch)
+
+	require.NoError(t, err)
+	require.Len(t, batch, 1)
 }
 
 func TestBookmarksNeedASuitableTable(t *testing.T) {

@@ -37,15 +37,14 @@ const (
 )
 
 // pgTakeBatchQuery takes the lease for $1 seconds (see [pgNewLease]) and returns a batch of up to
-// $2 messages and $3 bytes with offsets from $4 to $5, unless another instance has the lease. If
-// several rows share the first offset, they all get the lease, so "limit 1" is needed to keep the
-// join from duplicating messages.
+// $2 messages and $3 bytes, unless another instance has the lease. If several rows share the first
+// offset, they all get the lease, so "limit 1" is needed to keep the join from duplicating messages.
 //
 // If any row in next is already leased, HAVING leaves the subquery without a row, so nothing is
 // updated and the batch is empty.
 const pgTakeBatchQuery = `with next as (
 		select "offset", {stamp} as stamp, payload, {isLeased} as is_leased, sum({payloadSize}) over (order by "offset") as size
-		from (select * from {table} where "offset" between cast($4 as bigint) and cast($5 as bigint)
+		from (select * from {table} where {fromStart}
 			order by "offset" limit $2) first
 	), lease as (
 		update {table} set metadata = {newLease}
@@ -55,8 +54,8 @@ const pgTakeBatchQuery = `with next as (
 	select next."offset", next.stamp, next.payload from next, (select "offset" from lease limit 1) lease
 	where next.size <= $3 or next."offset" = lease."offset" order by next."offset"`
 
-func pgTakeBatchArgs(waiting offsetRange) []any {
-	return []any{leaseDuration.Seconds(), maxBatchMessages, maxBatchBytes, waiting.first, waiting.last}
+func (p postgreSQL) buildTakeBatch() (string, []any) {
+	return p.fromStart(pgTakeBatchQuery, leaseDuration.Seconds(), maxBatchMessages, maxBatchBytes)
 }
 
 func (p postgreSQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
@@ -68,12 +67,14 @@ func (p postgreSQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, 
 		return nil, nil
 	}
 
+	// This also moves the bookmark past the previous batch.
 	waiting, err := p.searchRange(ctx, q)
 	if err != nil || waiting.isEmpty() {
 		return nil, err
 	}
 
-	return queryMessages(ctx, q, p.expand(pgTakeBatchQuery), pgTakeBatchArgs(waiting)...)
+	query, args := p.buildTakeBatch()
+	return queryMessages(ctx, q, query, args...)
 }
 
 func (p postgreSQL) setLeaseExpiry(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {

@@ -20,7 +20,7 @@ import (
 func testKeyHoldsUpNoOther(t *testing.T, db *sql.DB) {
 	box := Open(t, db, ByLetter)
 	refused := Numbered("r", 1001)
-	publishMany(t, db, box, refused)
+	publishMany(t, db, box, refused, nil)
 	Publish(t, db, box, "h1", "h2", "a1", "a2")
 	broken, repair := context.WithCancel(t.Context())
 	defer repair()
@@ -46,35 +46,42 @@ func testKeyHoldsUpNoOther(t *testing.T, db *sql.DB) {
 	log.Await(t, "has recovered")
 }
 
-// The first message of a key commits after Forward has passed its offset, and the second follows at once.
-func testKeyKeepsItsOrderAfterALateCommit(t *testing.T, db *sql.DB) {
-	passed, pass := context.WithCancel(t.Context())
-	defer pass()
-	resumed, resume := context.WithCancel(t.Context())
-	defer resume()
-	box := Open(t, db, outbox.WithKey(func(_ string, msg *message.Message) string {
-		pass()
-		<-resumed.Done()
-		return msg.UUID[:1]
-	}))
-	late, err := db.BeginTx(t.Context(), nil)
-	require.NoError(t, err)
-	require.NoError(t, box.Publish("labels", message.NewMessageWithContext(outbox.InTx(t.Context(), late), "a1", nil)))
-	publishMany(t, db, box, Numbered("bcdefgh", 150))
-	to := NewBroker()
+// The first message of a key commits after Forward has passed its offset, and a successor follows at once. The late transaction also
+// has a message that Forward has yet to reach, because the ones in between are too many or too large to read at once.
+func testKeyKeepsItsOrderAfterALateCommit(between, payloadSize int) func(t *testing.T, db *sql.DB) {
+	return func(t *testing.T, db *sql.DB) {
+		passed, pass := context.WithCancel(t.Context())
+		defer pass()
+		resumed, resume := context.WithCancel(t.Context())
+		defer resume()
+		box := Open(t, db, outbox.WithKey(func(_ string, msg *message.Message) string {
+			pass()
+			<-resumed.Done()
+			return msg.UUID[:1]
+		}))
+		late, err := db.BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		inLate := outbox.InTx(t.Context(), late)
+		require.NoError(t, box.Publish("labels", message.NewMessageWithContext(inLate, "a1", nil)))
+		publishMany(t, db, box, Numbered("b", between), make([]byte, payloadSize))
+		require.NoError(t, box.Publish("labels", message.NewMessageWithContext(inLate, "a2", nil)))
+		Publish(t, db, box, "c1")
+		to := NewBroker()
 
-	Forward(t, box, to)
-	await.Receive(t, passed.Done())
-	require.NoError(t, late.Commit())
-	Publish(t, db, box, "a2")
-	resume()
+		Forward(t, box, to)
+		await.Receive(t, passed.Done())
+		require.NoError(t, late.Commit())
+		Publish(t, db, box, "a3")
+		resume()
 
-	require.Equal(t, []string{"a1", "a2"}, to.byLetter(t, 7*150+2)["a"])
+		want := map[string][]string{"a": {"a1", "a2", "a3"}, "b": Numbered("b", between), "c": {"c1"}}
+		require.Equal(t, want, to.byLetter(t, between+4))
+	}
 }
 
 func testKeysShareTheLease(t *testing.T, db *sql.DB) {
 	box := Open(t, db, ByLetter)
-	publishMany(t, db, box, Numbered("abc", 100))
+	publishMany(t, db, box, Numbered("abc", 100), nil)
 	to := NewBroker()
 	to.Refuse = func(*message.Message) error {
 		<-time.After(10 * time.Millisecond)
@@ -166,13 +173,13 @@ func testKeysFinishTheirMessagesAtShutdown(t *testing.T, db *sql.DB) {
 }
 
 // publishMany takes a tenth of the statements of Publish.
-func publishMany(t *testing.T, db *sql.DB, box *outbox.Outbox, uuids []string) {
+func publishMany(t *testing.T, db *sql.DB, box *outbox.Outbox, uuids []string, payload []byte) {
 	t.Helper()
 	tx, err := db.BeginTx(t.Context(), nil)
 	require.NoError(t, err)
 	messages := make([]*message.Message, len(uuids))
 	for i, uuid := range uuids {
-		messages[i] = message.NewMessageWithContext(outbox.InTx(t.Context(), tx), uuid, nil)
+		messages[i] = message.NewMessageWithContext(outbox.InTx(t.Context(), tx), uuid, payload)
 	}
 	require.NoError(t, box.Publish("labels", messages...))
 	require.NoError(t, tx.Commit())

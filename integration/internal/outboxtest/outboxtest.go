@@ -48,9 +48,10 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	})
 	// SQLite has one writer, one schema and no locks on tables.
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
-		"KeyKeepsItsOrderAfterALateCommit": simulated(testKeyKeepsItsOrderAfterALateCommit),
-		"IsListedInAnotherSchema":          testIsListedInAnotherSchema,
-		"IsListedBesideALockedOne":         testIsListedBesideALockedOne,
+		"KeyKeepsItsOrderAfterALateCommit/many":  simulated(testKeyKeepsItsOrderAfterALateCommit(1050, 0)),
+		"KeyKeepsItsOrderAfterALateCommit/large": simulated(testKeyKeepsItsOrderAfterALateCommit(9, 1<<20)),
+		"IsListedInAnotherSchema":                testIsListedInAnotherSchema,
+		"IsListedBesideALockedOne":               testIsListedBesideALockedOne,
 	})
 	drivers.Only("MySQL").Run(t, dbtest.Scenarios{
 		"IdlePollIsOneStatement":       testIdlePollIsOneStatement,

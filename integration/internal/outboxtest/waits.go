@@ -79,7 +79,7 @@ func testShutdownForwardsTheRest(key outbox.Option) func(t *testing.T, db *sql.D
 		require.NoError(t, err)
 		job.Start(t.Context(), nil)
 		synctest.Wait()
-		publishMany(t, db, box, uuids)
+		publishMany(t, db, box, uuids, nil)
 
 		require.NoError(t, job.Shutdown())
 

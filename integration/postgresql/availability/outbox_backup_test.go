@@ -70,12 +70,17 @@ func (o outboxInstance) store(t *testing.T, uuids ...string) *sql.Tx {
 	tx, err := o.db.BeginTx(t.Context(), nil)
 	require.NoError(t, err)
 
+	o.storeIn(t, tx, uuids...)
+	return tx
+}
+
+func (o outboxInstance) storeIn(t *testing.T, tx *sql.Tx, uuids ...string) {
+	t.Helper()
 	messages := make([]*message.Message, len(uuids))
 	for i, uuid := range uuids {
 		messages[i] = message.NewMessageWithContext(outbox.InTx(t.Context(), tx), uuid, nil)
 	}
 	require.NoError(t, o.box.Publish("labels", messages...))
-	return tx
 }
 
 func (o outboxInstance) publish(t *testing.T, uuids ...string) {
@@ -185,15 +190,18 @@ func (f beforeStatement) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx
 
 func (beforeStatement) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
 
-// A late commit and its successor arrive before each of a poll's statements in turn.
+// A late commit and its successor arrive before each of a poll's statements in turn. The late
+// transaction has messages on both sides of the first one that was visible.
 func TestOutboxKeepsOrderIfLateCommitInterruptsPoll(t *testing.T) {
 	t.Parallel()
 	withAndWithoutKey(t, func(t *testing.T, server availabilitytest.Server, key outbox.Option) {
 		for position := range 10 {
 			pgtest.Simulate(t, func(t *testing.T) {
 				writer := newOutboxInstance(t, server.Config(t))
-				late := writer.store(t, "a-late")
-				writer.publish(t, "a-other")
+				late := writer.store(t, "a-late1")
+				writer.publish(t, "a-other1")
+				writer.storeIn(t, late, "a-late2")
+				writer.publish(t, "a-other2")
 
 				remaining := -1
 				config := server.Config(t)
@@ -209,8 +217,11 @@ func TestOutboxKeepsOrderIfLateCommitInterruptsPoll(t *testing.T) {
 				o.start(t)
 
 				forwarded := o.forwardedWithin(t, time.Second)
-				require.Len(t, forwarded, 3)
-				require.Equal(t, "a-successor", forwarded[2], "before statement %d", position)
+				validOrders := [][]string{
+					{"a-late1", "a-other1", "a-late2", "a-other2", "a-successor"},
+					{"a-other1", "a-other2", "a-late1", "a-late2", "a-successor"},
+				}
+				require.Contains(t, validOrders, forwarded, "before statement %d", position)
 			})
 		}
 	})

@@ -142,7 +142,7 @@ insert into shop.idempotency_outbox (uuid, payload, metadata, transaction_id)
 -- New
 explain with next as (
 	select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) as stamp, payload, coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp()) as is_leased, sum(octet_length(payload)) over (order by "offset") as size
-	from (select * from shop.idempotency_outbox where "offset" between cast($4 as bigint) and cast($5 as bigint)
+	from (select * from shop.idempotency_outbox where true
 	order by "offset" limit $2) first
 	), lease as (
 	update shop.idempotency_outbox set metadata = json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)
@@ -199,7 +199,7 @@ select generate_series(1, case when pg_is_in_recovery() then 2 else case
 
 -- list
 select "offset", coalesce(octet_length(payload), 0) from shop.idempotency_outbox
-	where "offset" > $1 and "offset" <= $2 order by "offset" limit $3;
+	where "offset" > $1 and "offset" <= cast($2 as bigint) order by "offset" limit $3;
 
 -- load
 select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0), payload from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) order by "offset";
@@ -207,7 +207,13 @@ select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uui
 -- take
 with next as (
 	select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) as stamp, payload, coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp()) as is_leased, sum(octet_length(payload)) over (order by "offset") as size
-	from (select * from shop.idempotency_outbox where "offset" between cast($4 as bigint) and cast($5 as bigint)
+	from (select * from shop.idempotency_outbox where "offset" >= (with server as (select hashtextextended(extract(epoch from pg_postmaster_start_time())::text
+	|| ' ' || extract(epoch from pg_stat_get_bgwriter_stat_reset_time())::text || ' ' || pg_relation_filepath(to_regclass('shop.idempotency_outbox_pkey')), 0) as epoch, coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) as sequence_value)
+	select case when epoch = $4::bigint and sequence_value >= $5::bigint then least(cast($6 as bigint),
+	(select min("offset" + 0) from shop.idempotency_outbox where transaction_id = any (array(select pg_snapshot_xip($7::text::pg_snapshot)))),
+	(select min("offset" + 0) from shop.idempotency_outbox where transaction_id >= pg_snapshot_xmax($7::text::pg_snapshot)
+	and transaction_id < pg_snapshot_xmax(pg_current_snapshot())))
+	else '-9223372036854775808' end from server)
 	order by "offset" limit $2) first
 	), lease as (
 	update shop.idempotency_outbox set metadata = json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)

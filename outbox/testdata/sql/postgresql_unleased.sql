@@ -189,13 +189,23 @@ select generate_series(1, case when pg_is_in_recovery() then 2 else case
 
 -- list
 select "offset", coalesce(octet_length(payload), 0) from shop.idempotency_outbox
-	where "offset" > $1 and "offset" <= $2 order by "offset" limit $3;
+	where "offset" > $1 and "offset" <= cast($2 as bigint) order by "offset" limit $3;
 
 -- load
 select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0), payload from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) order by "offset";
 
 -- take
 select from shop.idempotency_outbox where "offset" >= cast($1 as bigint) order by "offset" limit 1 for update;
+
+-- take
+select "offset", coalesce(octet_length(payload), 0) from shop.idempotency_outbox
+	where "offset" >= (with server as (select hashtextextended(extract(epoch from pg_postmaster_start_time())::text
+	|| ' ' || extract(epoch from pg_stat_get_bgwriter_stat_reset_time())::text || ' ' || pg_relation_filepath(to_regclass('shop.idempotency_outbox_pkey')), 0) as epoch, coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) as sequence_value)
+	select case when epoch = $4::bigint and sequence_value >= $5::bigint then least(cast($6 as bigint),
+	(select min("offset" + 0) from shop.idempotency_outbox where transaction_id = any (array(select pg_snapshot_xip($7::text::pg_snapshot)))),
+	(select min("offset" + 0) from shop.idempotency_outbox where transaction_id >= pg_snapshot_xmax($7::text::pg_snapshot)
+	and transaction_id < pg_snapshot_xmax(pg_current_snapshot())))
+	else '-9223372036854775808' end from server) and "offset" > $1 and "offset" <= cast($2 as bigint) order by "offset" limit $3;
 
 -- delete
 delete from shop.idempotency_outbox
