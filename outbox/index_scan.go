@@ -16,7 +16,7 @@ const (
 	maxScanDelay = time.Second
 )
 
-// tableScan is the state of one walk through the table, which adds new messages to the [index] and
+// tableScan is the state of one scan of the table, which adds new messages to the [index] and
 // removes deleted ones. A scan advances by at most one step per poll.
 //
 // Transactions don't commit in offset order, so a new message can appear anywhere, and every scan
@@ -36,7 +36,7 @@ type tableScan struct {
 	startAt time.Time
 
 	// added counts the messages that the scan has added to the index, and known counts those that
-	// were already there.
+	// were already there. Both keep counting when the scan starts over, since they measure its cost.
 	added int
 	known int
 
@@ -56,6 +56,10 @@ type scanStep struct {
 	knownOffsets   []int64
 	newMessages    []storedMessage
 	skippedOffsets []int64
+}
+
+func (s *scanStep) hasFoundMessages() bool {
+	return len(s.newMessages) > 0 || len(s.skippedOffsets) > 0
 }
 
 // needsScanStep reports whether the index is short of work, and a scan is in progress.

@@ -131,7 +131,7 @@ func (f *keyedForwarder) pollAndStartRuns(ctx, graceCtx context.Context) (bool, 
 
 	step := result.scanStep
 	if isPass {
-		f.pacer.endPass(step != nil && len(step.newMessages) > 0)
+		f.pacer.endPass(step != nil && step.hasFoundMessages())
 	}
 	if !result.hasLease {
 		f.standBy()

@@ -330,6 +330,29 @@ func TestBlockedBacklogMakesPassesLessFrequent(t *testing.T) {
 	})
 }
 
+// Behind a page of waiting messages, a pass skips each new message at first. That mustn't look as if
+// another instance had forwarded it.
+func TestBacklogOfAHangingKeyDoesNotSlowPassesDown(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		broker.refuse = func(msg *message.Message) error {
+			if len(msg.Payload) == 0 {
+				<-msg.Context().Done()
+			}
+			return msg.Context().Err()
+		}
+		s.publish(t, make([]string, 1000)...)
+		s.traced(t, &tracer{}, byPayload).forward(t, broker)
+
+		for sent := range 60 {
+			s.publish(t, "next")
+			pass(2 * outbox.PassInterval)
+			require.Len(t, broker.messages, sent+1)
+		}
+	})
+}
+
 func TestSlowKeyAddsNoPausesForOthers(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {

@@ -260,7 +260,8 @@ func pgPeekQuery(result string) string {
 	return fmt.Sprintf("select generate_series(1, case when pg_is_in_recovery() then %d else %s end)", pgPeekStandby, result)
 }
 
-// searchRange returns the offsets that a statement has to search for the table's first messages.
+// searchRange returns the offsets in which to look for the lease, and moves the bookmark. To read
+// messages, use [postgreSQL.fromStart] instead.
 func (p postgreSQL) searchRange(ctx context.Context, q querier) (offsetRange, error) {
 	if p.bookmarks == nil {
 		return allOffsets(), nil
