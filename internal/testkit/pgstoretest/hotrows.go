@@ -45,8 +45,13 @@ func testHotRow(t *testing.T, open Open) {
 
 			s.repeat(t, "done", 900)
 			require.Empty(t, log.With("same rows", s.Schema), "a burst was logged")
-			s.repeat(t, "done", 400)
-			require.Len(t, log.With("same rows", s.Schema), test.lines)
+
+			// A session that wakes up to check for deadlocks isn't waiting at that moment. If a sample
+			// catches that, the store starts counting again.
+			await.Value(t, test.lines, func() int {
+				s.repeat(t, "done", 400)
+				return len(log.With("same rows", s.Schema))
+			})
 		})
 	}
 }
