@@ -62,6 +62,11 @@ func TestOutbox(t *testing.T) {
 	outboxtest.Run(t, drivers)
 }
 
+func TestForwardingOrder(t *testing.T) {
+	t.Parallel()
+	outboxtest.RunOrder(t, drivers)
+}
+
 func TestDiscardTopic(t *testing.T) {
 	t.Parallel()
 	outboxtest.RunDiscardTopic(t, drivers)

@@ -57,6 +57,11 @@ func TestOutbox(t *testing.T) {
 	outboxtest.Run(t, dbtest.Drivers{dbtest.MySQL})
 }
 
+func TestForwardingOrder(t *testing.T) {
+	t.Parallel()
+	outboxtest.RunOrder(t, dbtest.Drivers{dbtest.MySQL})
+}
+
 func TestDiscardTopic(t *testing.T) {
 	t.Parallel()
 	outboxtest.RunDiscardTopic(t, dbtest.Drivers{dbtest.MySQL})
