@@ -19,6 +19,11 @@ func (t *tx) OpenRaw() any {
 	return t.proxy.open(t)
 }
 
+// KeepRaw implements [handlerctx.LazyTx].
+func (t *tx) KeepRaw() (release func()) {
+	return t.proxy.keep()
+}
+
 // endSession cuts off the handler's access to the transaction, and closes whatever the handler left
 // open.
 func (t *tx) endSession() {
@@ -38,6 +43,7 @@ type txProxy struct {
 	db        *sql.DB
 	handlerTx *sql.Tx
 	isClosed  bool
+	isKept    bool
 }
 
 // open returns the *sql.Tx for eventTx, creating it on the first call.
@@ -55,9 +61,7 @@ func (p *txProxy) open(eventTx *tx) *sql.Tx {
 	handlerTxs.Store(p.handlerTx, eventTx)
 
 	// If close has already run, nothing else would release them.
-	if p.isClosed {
-		p.releaseLocked()
-	}
+	p.releaseIfUnusedLocked()
 	return p.handlerTx
 }
 
@@ -66,12 +70,28 @@ func (p *txProxy) close() {
 	defer p.mu.Unlock()
 
 	p.isClosed = true
-	if p.handlerTx != nil {
-		p.releaseLocked()
-	}
+	p.releaseIfUnusedLocked()
 }
 
-func (p *txProxy) releaseLocked() {
+// keep leaves the *sql.Tx open after close, until release is called.
+func (p *txProxy) keep() (release func()) {
+	p.setKept(true)
+	return func() { p.setKept(false) }
+}
+
+func (p *txProxy) setKept(isKept bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	p.isKept = isKept
+	p.releaseIfUnusedLocked()
+}
+
+func (p *txProxy) releaseIfUnusedLocked() {
+	if p.handlerTx == nil || !p.isClosed || p.isKept {
+		return
+	}
+
 	handlerTxs.Delete(p.handlerTx)
 
 	// These calls only stop database/sql's goroutines. They don't reach the server, and Rollback is

@@ -18,15 +18,28 @@ import (
 // TestRetryBehindTimeout guard against that, and docs/versions.md lists the supported Watermill
 // versions.
 
-// isRetryCache holds the results of [IsRetry]. It never needs evicting, since it has at most one
-// entry for each pair of call sites in the program.
-var isRetryCache sync.Map
+// RetryStep is what middleware.Retry is about to do when it calls a context's Done method.
+type RetryStep uint8
 
-// IsRetry reports whether callers, the two innermost frames that led to a context's Done method,
-// show middleware.Retry waiting in its backoff library to rerun a handler.
-func IsRetry(callers [2]uintptr) bool {
-	if cached, ok := isRetryCache.Load(callers); ok {
-		return cached.(bool) //nolint:forcetypeassert // Nothing else is stored.
+const (
+	// NotRetry means that something else made the call.
+	NotRetry RetryStep = iota
+
+	// RetryRuns means that Retry is about to run the handler, perhaps for the first time.
+	RetryRuns
+
+	// RetryWaits means that the handler has failed, and Retry is waiting to run it again.
+	RetryWaits
+)
+
+// retryStepCache holds the results of [RetryStepOf]. It never needs evicting, since it has at most
+// one entry for each pair of call sites in the program.
+var retryStepCache sync.Map
+
+// RetryStepOf classifies callers, the two innermost frames that led to a context's Done method.
+func RetryStepOf(callers [2]uintptr) RetryStep {
+	if cached, ok := retryStepCache.Load(callers); ok {
+		return cached.(RetryStep) //nolint:forcetypeassert // Nothing else is stored.
 	}
 
 	// Without the copy, callers would escape to the heap even when the result is cached.
@@ -34,9 +47,16 @@ func IsRetry(callers [2]uintptr) bool {
 	inner, _ := frames.Next()
 	outer, _ := frames.Next()
 
-	isRetry := strings.Contains(inner.File, "/cenkalti/backoff/") && isRetryFrame(outer)
-	isRetryCache.Store(callers, isRetry)
-	return isRetry
+	step := NotRetry
+	switch {
+	case isRetryFrame(inner):
+		step = RetryRuns
+	case strings.Contains(inner.File, "/cenkalti/backoff/") && isRetryFrame(outer):
+		step = RetryWaits
+	}
+
+	retryStepCache.Store(callers, step)
+	return step
 }
 
 // HasInnerRetry reports whether middleware.Retry is on the stack between the caller and outermost.

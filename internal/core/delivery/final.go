@@ -7,6 +7,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/retry"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
@@ -31,6 +32,10 @@ var (
 		"and the current retry failed before reaching the call; " +
 		"check with the provider whether the call was executed, then retry the event")
 
+	errInnerRetry = errors.New("middleware.Retry may have run the handler several times in one transaction, " +
+		"so the callback would be applied once for each run; " +
+		"use Install, or move middleware.Retry so that it's added before the idempotency middleware")
+
 	errRowUnreadable = errors.New("can't read the parked event to check whether its failure is final")
 
 	errNoTimeLeft = errors.New("the message's context has expired; use Install, which gives each attempt its own timeout")
@@ -44,10 +49,32 @@ type finalFailure struct {
 	// cause is the error with which the event has failed for good. Once it's set, attempts run the
 	// callbacks instead of the handler.
 	cause error
+
+	// releaseTx is set while lastRun's transaction is kept open for [handlerctx.LazyTx.KeepRaw].
+	releaseTx func()
 }
 
 func (f *finalFailure) hasBegun() bool {
 	return f.cause != nil
+}
+
+// setLastRun is called when the handler has returned, before its transaction ends.
+func (f *finalFailure) setLastRun(run *handlerctx.Context) {
+	f.release()
+	f.lastRun = run
+
+	// A callback is usually a closure, so it may use the handler's transaction by mistake.
+	if tx, ok := run.Tx.(handlerctx.LazyTx); ok && run.HasFailureCallbacks() {
+		f.releaseTx = tx.KeepRaw()
+	}
+}
+
+// release is called once lastRun's callbacks can no longer run.
+func (f *finalFailure) release() {
+	if f.releaseTx != nil {
+		f.releaseTx()
+		f.releaseTx = nil
+	}
 }
 
 // addCause adds the handler's error to the error of a failed callback. Call it only after the retry
@@ -116,6 +143,9 @@ func (d *delivery) checkFinal(step retry.Step, kind fault.Kind, cause error) err
 	case d.Ctx.Err() != nil && !d.IsRecalled():
 		return errNoTimeLeft
 
+	case d.final.lastRun.MayRepeatFailureCallbacks():
+		return errInnerRetry
+
 	default:
 		return d.checkCalls()
 	}
@@ -154,6 +184,25 @@ func (d *delivery) beginFinalFailure(cause error) (shouldRetry bool) {
 
 	d.final.cause = cause
 	return true
+}
+
+// offerCallbacksToRetry lets an outer middleware.Retry retry the callbacks after they have failed
+// with err, as it would a handler. Callbacks that returned the handler's error have declined.
+func (d *delivery) offerCallbacksToRetry(err error) {
+	if !d.final.hasBegun() || errors.Is(err, d.final.cause) || errors.Is(err, fault.ErrPermanent) {
+		return
+	}
+
+	callbacks := inbound.Callbacks{EventID: d.claim.EventID, Run: d.final.lastRun, Cause: d.final.cause}
+	d.arrival.RememberCallbacks(callbacks, d.final.releaseTx)
+	d.final.releaseTx = nil
+}
+
+// resumeFinalFailure takes over the callbacks that failed in an outer middleware.Retry's last call.
+func (d *delivery) resumeFinalFailure() {
+	if callbacks := d.arrival.TakeCallbacks(d.eventID); callbacks != nil {
+		d.final = finalFailure{lastRun: callbacks.Run, cause: callbacks.Cause}
+	}
 }
 
 // reportFinalFailure tells the listeners that the callbacks have committed.

@@ -158,13 +158,16 @@ func (d *delivery) routeFailure(step retry.Step, kind fault.Kind, cause error) (
 	if isFinal {
 		return d.beginFinalFailure(cause), nil
 	}
+	attemptErr := cause
 	cause = d.final.addCause(step.Fault, cause)
 
 	switch step.Action { //nolint:exhaustive // The default is Nack.
 	case retry.Park:
 		return d.park(step.Fault, cause)
 	case retry.Fail:
-		return false, d.fail(step.Fault, cause)
+		err := d.fail(step.Fault, cause)
+		d.offerCallbacksToRetry(attemptErr)
+		return false, err
 	case retry.PassUp:
 		return false, cause
 	default:

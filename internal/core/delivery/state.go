@@ -98,6 +98,7 @@ func (d *delivery) setUp(outer *handlerctx.Context) context.CancelFunc {
 		Closing:       d.arrival.Closing,
 		Acked:         d.arrival.Msg.Acked(),
 	}
+	d.resumeFinalFailure()
 
 	return cancel
 }
@@ -120,6 +121,7 @@ func (d *delivery) hasHandlerContext() bool {
 // tearDown tells the optional features that the middleware is about to return.
 func (d *delivery) tearDown() {
 	d.closeCalls()
+	d.final.release()
 	d.logIfStillInDoubt()
 
 	if d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate {

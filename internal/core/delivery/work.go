@@ -63,7 +63,8 @@ func (d *delivery) Handle(handlerCtx *handlerctx.Context) (messages []*message.M
 			return
 		}
 
-		d.final.lastRun = handlerCtx
+		// This is deferred because a panic can be a final failure too.
+		defer d.final.setLastRun(handlerCtx)
 		messages, err = d.next(d.msg)
 	})
 	return messages, err

@@ -52,6 +52,9 @@ type Context struct {
 	// successor is the context in which this run's [OnFinalFailure] callbacks were last called.
 	successor atomic.Pointer[Context]
 
+	// watch is nil unless [Context.WatchEnd] has been called.
+	watch *EndWatch
+
 	// isAfterCommit is true while the [AfterCommit] callbacks are running.
 	isAfterCommit atomic.Bool
 
@@ -69,7 +72,7 @@ type Context struct {
 	wakers      []Waker
 
 	// onFinalFailure is called if this run turns out to be the event's last.
-	onFinalFailure []FailureCallback
+	onFinalFailure failureCallbacks
 
 	// runs lets [Context.Enter] detect a handler that runs twice in one transaction.
 	runs []handlerRun
@@ -171,7 +174,12 @@ func (c *Context) Value(key any) any {
 		return c
 	}
 
-	value := c.Context.Value(key)
+	values := c.Context
+	if c.watch != nil {
+		values = c.watch.values
+	}
+
+	value := values.Value(key)
 	if value == nil || !compat.IsWatermillSQL(key) {
 		return value
 	}

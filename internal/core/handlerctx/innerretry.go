@@ -22,7 +22,7 @@ import (
 // guards against that.
 
 // Done implements context.Context. Retry calls it while waiting to rerun a handler that has failed,
-// so a call from Retry marks the transaction for rollback.
+// so that call marks the transaction for rollback and discards the failed run's callbacks.
 func (c *Context) Done() <-chan struct{} {
 	// Skip runtime.Callers and Done itself. Moving this code to a helper would change the count.
 	const skippedFrames = 2
@@ -31,12 +31,21 @@ func (c *Context) Done() <-chan struct{} {
 	var callers [2]uintptr
 	runtime.Callers(skippedFrames, callers[:])
 
-	if compat.IsRetry(callers) {
-		c.mu.Lock()
-		c.markRollbackLocked(fault.ErrRepeated)
-		c.mu.Unlock()
+	if step := compat.RetryStepOf(callers); step != compat.NotRetry {
+		c.ifRunning(func(*Context) { c.noteRetryLocked(step) })
 	}
 	return c.Context.Done()
+}
+
+func (c *Context) noteRetryLocked(step compat.RetryStep) {
+	c.onFinalFailure.isRetryVisible = true
+
+	if step == compat.RetryRuns {
+		c.onFinalFailure.beginRun()
+		return
+	}
+	c.onFinalFailure.discardRun()
+	c.markRollbackLocked(fault.ErrRepeated)
 }
 
 // HasInnerRetry reports whether middleware.Retry is on the call stack between our middleware and

@@ -52,10 +52,7 @@ func (c *Context) ReportLateUse() {
 		return
 	}
 
-	// If an [OnFinalFailure] callback used c by mistake, committing would lose that work for good.
-	if successor := c.successor.Load(); successor != nil {
-		successor.ifRunning(func(*Context) { successor.markRollbackLocked(errHandlersTx) })
-	}
+	c.failSuccessor()
 
 	c.mu.Lock()
 	isWorkLost := c.state == stateSucceeded && c.rollbackCause == nil

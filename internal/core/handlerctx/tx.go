@@ -26,6 +26,10 @@ func Tx(ctx context.Context, isWanted func(tx any) bool) (tx any, ok bool, err e
 type LazyTx interface {
 	// OpenRaw returns the same value on every call. It is safe for concurrent use.
 	OpenRaw() any
+
+	// KeepRaw delays closing that value until release is called. A late statement then still reaches
+	// the store, which reports it, whereas a closed value would refuse it without a trace.
+	KeepRaw() (release func())
 }
 
 // OpenTx converts [Context.Tx] to the value that handlers see, opening it first if it's a [LazyTx].

@@ -61,6 +61,9 @@ type Arrival struct {
 	halfDoneErr      error
 	permanentErr     error
 	permanentEventID string
+
+	// callbacks is set for [Arrival.TakeCallbacks].
+	callbacks *Callbacks
 }
 
 // Subscription is the source of a handler's messages.

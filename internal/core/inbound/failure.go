@@ -5,6 +5,8 @@ import (
 	"maps"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 )
 
 // RememberHalfDone saves the error of a handler that committed part of its work, for
@@ -28,6 +30,52 @@ func (a *Arrival) FinalError(eventID func() string) error {
 		return a.permanentErr
 	}
 	return a.halfDoneErr
+}
+
+// Callbacks are an event's OnFinalFailure callbacks, which have failed but may have another attempt.
+type Callbacks struct {
+	EventID string
+
+	// Run is the handler's last run, which registered the callbacks and then failed with Cause.
+	Run   *handlerctx.Context
+	Cause error
+}
+
+// RememberCallbacks lets an outer Retry that calls again retry the callbacks, rather than get the
+// handler's permanent error. It calls release, which may be nil, once no such call can come.
+func (a *Arrival) RememberCallbacks(callbacks Callbacks, release func()) {
+	a.permanentErr = nil
+	a.callbacks = &callbacks
+	if release == nil {
+		return
+	}
+
+	// Without Install, the next call gets a new Arrival, and the message may never be acked.
+	if !a.isInstalled() {
+		release()
+		return
+	}
+
+	go func() {
+		defer release()
+
+		select {
+		case <-a.Msg.Acked():
+		case <-a.Msg.Nacked():
+		}
+	}()
+}
+
+// TakeCallbacks returns and forgets the callbacks that were saved for the event, or nil if there are
+// none. It only calls eventID if some have been saved.
+func (a *Arrival) TakeCallbacks(eventID func() string) *Callbacks {
+	callbacks := a.callbacks
+	if callbacks == nil || eventID() != callbacks.EventID {
+		return nil
+	}
+
+	a.callbacks = nil
+	return callbacks
 }
 
 // PrepareDeadLetter gets a failed message ready for an outer PoisonQueue, which writes to the

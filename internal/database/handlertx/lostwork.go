@@ -43,6 +43,11 @@ type refusal struct {
 // transaction, so that the mistake is logged even if the handler ignores err. It returns false if
 // ctx doesn't belong to a running handler.
 func ReportForeignTx(ctx context.Context, err error) (ok bool) {
+	// An OnFinalFailure callback has no later chance to do the work, so it must not commit.
+	if handler := handlerctx.From(ctx); handler != nil && handler.IsFailureCallback {
+		return handlerctx.MarkRollback(ctx, handlerctx.ErrHandlersTx) == nil
+	}
+
 	reportErr := handlerctx.Report(ctx, logs.RefusedStatement, refusalAdvice, err)
 	return reportErr == nil
 }
