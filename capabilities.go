@@ -9,6 +9,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
@@ -29,6 +30,12 @@ type isolatingStore interface {
 // pooledStore is a [Store] whose connection pool limits how many transactions can be open at once.
 type pooledStore interface {
 	MaxTransactions() int
+}
+
+// attachingTx is a [Tx] that needs to know its handler even if no statement brings the handler's
+// context along.
+type attachingTx interface {
+	Attach(handler *handlerctx.Context)
 }
 
 // explainingTx is a [Tx] that can add the original cause to a follow-up error such as "current

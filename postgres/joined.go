@@ -78,6 +78,11 @@ func (j joinedTx) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResu
 	var results *bufferedResults
 	err := j.run(ctx, batchSQL(batch), func() (err error) {
 		results, err = sendAndBuffer(ctx, j.eventTx.EventTx, j.Tx, batch)
+
+		// pgx closes the connection if it has already queued the statements before the bad value.
+		if isEncodingError(err) && j.Tx.Conn().IsClosed() {
+			j.eventTx.AbandonClosedLocked(err)
+		}
 		return err
 	})
 
@@ -129,6 +134,13 @@ func (j joinedTx) run(ctx context.Context, text string, execute func() error) er
 		return pgx.ErrTxClosed
 	}
 	return err
+}
+
+// isEncodingError reports whether pgx couldn't encode an argument in a batch. Only the text of its
+// error tells that step from preparing the statements, which can fail because of an outage.
+func isEncodingError(err error) bool {
+	var batchErr pgx.ErrPreprocessingBatch
+	return errors.As(err, &batchErr) && strings.HasPrefix(batchErr.Error(), "error preprocessing batch (build)")
 }
 
 // batchSQL joins a batch's statements into one script for analysis. Each semicolon goes on a new

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"sync"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 )
 
@@ -24,12 +25,22 @@ func (t *tx) KeepRaw() (release func()) {
 	return t.proxy.keep()
 }
 
+// Attach is like [handlertx.EventTx.Attach], but also watches for statements that never reach us.
+func (t *tx) Attach(handler *handlerctx.Context) {
+	t.EventTx.Attach(handler)
+	t.stopWatching = t.WatchRefusals()
+}
+
 // endSession cuts off the handler's access to the transaction, and closes whatever the handler left
 // open.
 func (t *tx) endSession() {
 	t.End()
 	t.prepared.closeAll()
 	t.proxy.close()
+
+	if t.stopWatching != nil {
+		t.stopWatching()
+	}
 }
 
 // txProxy owns a handler's *sql.Tx. It's safe for concurrent use.

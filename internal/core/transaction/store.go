@@ -8,6 +8,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 )
 
@@ -24,6 +25,9 @@ type Tx interface {
 	Commit(ctx context.Context, produced []*message.Message) error
 	Rollback(ctx context.Context) error
 	Fault(err error) fault.Kind
+
+	// Attach tells the store which handler is about to run in the transaction.
+	Attach(handler *handlerctx.Context)
 
 	// Explain adds what the store knows to an error that the handler returned.
 	Explain(err error) error

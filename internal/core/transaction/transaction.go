@@ -55,6 +55,8 @@ func Run(ctx context.Context, tx Tx, handlerCtx *handlerctx.Context, work Work, 
 		return End{Err: err}
 	}
 
+	tx.Attach(handlerCtx)
+
 	var output handlerOutput
 	var err error
 	//nolint:contextcheck // The handler has its own context.

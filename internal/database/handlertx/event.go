@@ -61,8 +61,8 @@ type EventTx struct {
 	levels *Levels
 	logger watermill.LoggerAdapter
 
-	// handler is taken from the first call that's made with a handler's context, and is nil until
-	// then.
+	// handler is set by [EventTx.Attach]. If a wrapper hides that method, it's taken from the first
+	// call that's made with a handler's context, and is nil until then.
 	handler *handlerctx.Context
 
 	// isLevelGuessed is set if the [guesser] chose Level, because the user didn't configure one.
@@ -91,6 +91,7 @@ type EventTx struct {
 	snapshot   snapshot
 	lostWork   lostWork
 	undo       statementRollback
+	passing    passingFaults
 }
 
 // NewEventTx returns the EventTx for a transaction that's about to begin on conn, and chooses its
@@ -103,13 +104,20 @@ func (l *Levels) NewEventTx(key idempotency.Key, s *Session, conn Conn, logger w
 		conn:    conn,
 		levels:  l,
 		logger:  logger,
-		undo:    statementRollback{isEnabled: l.hasStatementRollback(key.SubscriberID)},
+	}
+	if l.hasStatementRollback(key.SubscriberID) {
+		e.enableStatementRollback()
 	}
 	if e.Level == sql.LevelDefault {
 		e.Level = l.takeGuess(key)
 		e.isLevelGuessed = true
 	}
 	return e
+}
+
+// Attach tells the transaction which handler is about to run in it. The middleware calls it.
+func (e *EventTx) Attach(handler *handlerctx.Context) {
+	e.handler = handler
 }
 
 // Do is like [Session.Do], but also remembers a deadlock or timeout for WithStatementRollback. Those
@@ -151,6 +159,13 @@ func (e *EventTx) guard(ctx context.Context, from Source, call func() error) err
 func (e *EventTx) abandonLocked(cause error) {
 	e.fatalErr = errRolledBack
 	e.noteRollbackCauseLocked(cause)
+}
+
+// AbandonClosedLocked gives up on the transaction because the driver closed its healthy connection
+// after cause. The database isn't to blame for that. Call it only inside [EventTx.Run].
+func (e *EventTx) AbandonClosedLocked(cause error) {
+	e.isClosedByDriver = true
+	e.abandonLocked(cause)
 }
 
 // isOwnClaim reports whether record is the claim that this attempt inserted.

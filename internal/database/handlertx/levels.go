@@ -74,11 +74,8 @@ func (l *Levels) configuredLevel(subscriberID string) sql.IsolationLevel {
 	return cmp.Or(l.Named[subscriberID], l.Named[anySubscriber])
 }
 
-// hasStatementRollback reports whether a subscriber's statements need savepoints. MySQL and SQLite
-// undo a rejected statement by themselves.
 func (l *Levels) hasStatementRollback(subscriberID string) bool {
-	isRequested := l.StatementRollback[subscriberID] || l.StatementRollback[anySubscriber]
-	return isRequested && l.Syntax == sqltext.PostgreSQL
+	return l.StatementRollback[subscriberID] || l.StatementRollback[anySubscriber]
 }
 
 // IsReadCommitted reports whether each statement sees everything that other transactions committed

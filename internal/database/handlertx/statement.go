@@ -42,11 +42,15 @@ func (e *EventTx) Run(ctx context.Context, from Source, text string, args []any,
 	var rejection error
 	err := e.guard(ctx, from, func() (err error) {
 		stmt := statement{source: from, text: text, args: args, effects: e.effectsOfLocked(text)}
-		if !e.undo.isEnabled {
-			return e.runLocked(ctx, stmt, execute)
+		hadSpread := e.passing.hasEndSpread()
+
+		if e.undo.isEnabled {
+			rejection, err = e.runUndoablyLocked(ctx, stmt, execute)
+		} else {
+			err = e.runLocked(ctx, stmt, execute)
 		}
 
-		rejection, err = e.runUndoablyLocked(ctx, stmt, execute)
+		e.passing.noteStatement(ctx, hadSpread, err)
 		return err
 	})
 	if err != nil {

@@ -2,12 +2,10 @@ package handlertx
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"strings"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
 // This file implements WithStatementRollback. A failed statement aborts its transaction on
@@ -46,7 +44,7 @@ const (
 		"so combine writes into fewer statements or use ON CONFLICT"
 )
 
-// statementRollback is an event's state for WithStatementRollback.
+// statementRollback is the state of an event's statement savepoints.
 type statementRollback struct {
 	isEnabled bool
 
@@ -57,9 +55,13 @@ type statementRollback struct {
 	// subtransactions counts the savepoints that may have taken a subtransaction ID, apart from
 	// those in [savepointStack.begun].
 	subtransactions int
+}
 
-	// passingFault is the first error that another attempt might not get, such as a deadlock.
-	passingFault error
+func (e *EventTx) enableStatementRollback() {
+	// MySQL and SQLite undo a rejected statement by themselves.
+	e.undo.isEnabled = e.levels.Syntax == sqltext.PostgreSQL
+
+	e.watchPassingFaults()
 }
 
 // runUndoablyLocked is like runLocked, but undoes stmt if PostgreSQL rejects its data. That error
@@ -82,7 +84,7 @@ func (e *EventTx) runUndoablyLocked(ctx context.Context, stmt statement, execute
 	case err == nil:
 		return nil, e.keepStatementLocked(ctx, stmt, name)
 
-	case !sqlstate.IsDataRejected(err):
+	case !sqlstate.IsDataRejected(err), sqlstate.MayBeServerLimit(err):
 		// If the driver refused the statement, the transaction carries on inside its savepoint.
 		e.undo.subtransactions++
 		e.adviseLocked(err, adviceNotData)
@@ -175,28 +177,4 @@ func (e *EventTx) undoStatementLocked(ctx context.Context, name string) error {
 		e.abandonLocked(err)
 	}
 	return err
-}
-
-// notePassingFaultLocked remembers err if it's a deadlock, a timeout or an outage.
-func (e *EventTx) notePassingFaultLocked(err error) {
-	if !e.undo.isEnabled || e.undo.passingFault != nil {
-		return
-	}
-	if e.Judge(err) != idempotency.FaultHandler || errors.Is(err, context.DeadlineExceeded) {
-		e.undo.passingFault = err
-	}
-}
-
-// checkPassingFaultLocked keeps an event from committing without work that a retry could do.
-// PostgreSQL alone wouldn't stop it if the statement ran in one of the handler's own transactions,
-// as all of GORM's writes do, or timed out before it was sent. We can't tell whether the handler
-// went on to redo the work, so the error doesn't blame it.
-func (e *EventTx) checkPassingFaultLocked() error {
-	if e.undo.passingFault == nil {
-		return nil
-	}
-
-	e.escalateFaultLocked(idempotency.FaultUnclear)
-	return fmt.Errorf("with WithStatementRollback, an error that may be temporary fails the attempt "+
-		"even if the handler recovers (see docs/reference/stores.md#statement-rollback): %w", e.undo.passingFault)
 }

@@ -19,6 +19,8 @@ const (
 
 	featureNotSupported = "0A000"
 	notNullViolation    = "23502"
+	limitExceeded       = "54000"
+	queryCanceled       = "57014"
 	generalError        = "HY000"
 )
 
@@ -111,6 +113,10 @@ func Fault(err error) idempotency.Fault {
 		return fault
 	}
 
+	if IsCopyAborted(err) {
+		return handler
+	}
+
 	code := Of(err)
 	if fault, ok := faults[code]; ok {
 		return fault
@@ -159,6 +165,12 @@ func SuggestsDirtySession(err error) bool {
 func IsLockTimeout(err error) bool {
 	number, _ := drivers.MySQLCode(err)
 	return number == LockWaitTimeout || Of(err) == LockNotAvailable
+}
+
+// IsCopyAborted reports whether the client gave up on a COPY, as pgx does if it can't read or encode
+// a row. PostgreSQL reports that with the same SQLSTATE as a timeout.
+func IsCopyAborted(err error) bool {
+	return Of(err) == queryCanceled && drivers.PostgreSQLRoutine(err) == "CopyGetData"
 }
 
 // class returns the class of a SQLSTATE, which is its first two characters.

@@ -39,7 +39,6 @@ func IsTemporary(err error) bool {
 // statement timeout or a request to cancel it.
 func IsTimeout(err error) bool {
 	const (
-		queryCanceled    = "57014"
 		queryInterrupted = 1317
 		maxStatementTime = 1969
 		maxExecutionTime = 3024
