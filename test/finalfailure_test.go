@@ -300,6 +300,84 @@ func TestFailingFinalFailureCallback(t *testing.T) {
 	})
 }
 
+func TestFinalFailureWithRetry(t *testing.T) {
+	t.Parallel()
+	retry := middleware.Retry{MaxRetries: 3, InitialInterval: time.Second}.Middleware
+
+	for name, test := range map[string]struct {
+		errs          []error
+		wantCallbacks int
+		wantEffect    string
+	}{
+		"RetriesTheCallback":         {[]error{errPaper, errPaper}, 3, "failed"},
+		"GivesUpAfterItsLastRetry":   {slices.Repeat([]error{errPaper}, 4), 4, "dead letter"},
+		"AcceptsADecline":            {[]error{errNoAddress}, 1, "dead letter"},
+		"AcceptsAPermanentError":     {[]error{idempotency.Permanent(errPaper)}, 1, "dead letter"},
+		"AcceptsADeclineAfterARetry": {[]error{errPaper, errNoAddress}, 2, "dead letter"},
+	} {
+		inBubble(t, "Outside/"+name, func(t *testing.T) {
+			b, r := setup(t, idempotency.WithRetries(0)), newRouter(t)
+			runs, callbacks := 0, 0
+			callback := func(context.Context, error) error {
+				if callbacks++; callbacks <= len(test.errs) {
+					return test.errs[callbacks-1]
+				}
+				return nil
+			}
+			poisonQueue, err := middleware.PoisonQueue(r.channel, "dead letters")
+			require.NoError(t, err)
+			r.AddMiddleware(poisonQueue, retry)
+			r.addConsumer("shipping", "orders", withCallback(markFailed, withCallback(callback,
+				func(*message.Message) ([]*message.Message, error) {
+					runs++
+					return nil, errNoAddress
+				})))
+			r.addConsumer("support", "dead letters", func(msg *message.Message) ([]*message.Message, error) {
+				return nil, record(msg.Context(), "dead letter")
+			})
+			b.Install(r.Router)
+			r.start(t)
+
+			r.publish(t, "orders", order("1"))
+			wait(time.Hour)
+
+			require.Equal(t, []string{test.wantEffect}, b.store.Effects())
+			require.Equal(t, test.wantCallbacks, callbacks)
+			require.Equal(t, 1, runs)
+		})
+	}
+
+	alwaysFails := func(*message.Message) ([]*message.Message, error) { return nil, errNoAddress }
+
+	inBubble(t, "Inside/RunsOnlyTheLastRunsCallbacks", func(t *testing.T) {
+		b := setup(t, subscriber)
+		notify := func(ctx context.Context, _ error) error { return record(ctx, "notice") }
+
+		require.NoError(t, b.deliverTo(withCallback(notify, retry(withCallback(markFailed, alwaysFails)))))
+
+		require.Equal(t, []string{"notice", "failed"}, b.store.Effects())
+	})
+
+	inBubble(t, "Inside/KeepsCallbacksFromALoop", func(t *testing.T) {
+		b := setup(t, subscriber)
+
+		require.NoError(t, b.deliverTo(retry(withCallback(markFailed, withCallback(markFailed, alwaysFails)))))
+
+		require.Equal(t, []string{"failed", "failed"}, b.store.Effects())
+	})
+
+	// Timeout hides Retry's runs, so they can't be told from a handler that registers in a loop.
+	inBubble(t, "Inside/BehindTimeoutRunsNoCallback", func(t *testing.T) {
+		b := setup(t, subscriber)
+
+		err := b.deliverTo(middleware.Timeout(time.Hour)(retry(withCallback(markFailed, alwaysFails))))
+
+		require.ErrorIs(t, err, errNoAddress)
+		require.Empty(t, b.store.Effects())
+		require.Len(t, b.logs.With(callbackSkipped, "once for each run"), 1)
+	})
+}
+
 func TestFinalFailureWithCalls(t *testing.T) {
 	t.Parallel()
 	rejection := idempotency.Permanent(idempotency.ErrNotExecuted)

@@ -102,6 +102,11 @@ func TestCanceledStatements(t *testing.T) {
 	unprotectedtest.RunCanceledStatements(t, bothStores)
 }
 
+func TestPassingFaults(t *testing.T) {
+	t.Parallel()
+	unprotectedtest.RunPassingFaults(t, bothStores)
+}
+
 func TestFinalFailures(t *testing.T) {
 	t.Parallel()
 	finaltest.Run(t, bothStores.WithWAL())

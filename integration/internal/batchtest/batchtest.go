@@ -54,6 +54,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	}
 	run(drivers, "HandlerCommitsAndFails", testHandlerCommitsAndFails)
 	run(drivers, "Outbox", testOutbox)
+	run(drivers.Only("PostgreSQL MySQL"), "SwallowedTimeout", testSwallowedTimeout)
 	run(drivers.Only("MySQL"), "ParkedKeysLeaveWithOneConnection", func(t *testing.T, d dbtest.Driver) {
 		testParkedKeysLeave(t, onSQL(d.OpenSmall(t, 1)))
 	})
@@ -296,4 +297,33 @@ func requireSingleEvents(t *testing.T, s *service, reason string) {
 	require.Len(t, lines, 1)
 	require.Contains(t, lines[0], "one by one")
 	require.Contains(t, lines[0], reason)
+}
+
+// The last event's write is refused because of a context that's derived from its own.
+func testSwallowedTimeout(t *testing.T, d dbtest.Driver) {
+	subject := d.Open(t)
+	subject.Backend = subject.With(t, sqlstore.WithStatementRollback())
+	b := onSQL(subject)
+	if d == dbtest.PGXPool {
+		b = onPgxpool(t, subject, pgtest.Config(t, 4), postgres.WithStatementRollback())
+	}
+
+	s := serve(t, b.store, func(s *service, router *message.Router) {
+		router.AddMiddleware(middleware.Timeout(callTimeout))
+		idempotency.AddBatchHandler(router, "ship", "orders", s, func(msgs []*message.Message) error {
+			for i, msg := range msgs {
+				ctx, cancel := context.WithTimeout(msg.Context(), time.Hour)
+				if i == 2 {
+					<-ctx.Done()
+				}
+				_ = b.exec(ctx, insert(msg.UUID))
+				cancel()
+			}
+			return nil
+		})
+	})
+
+	require.Empty(t, s.deliver("a", "b", "c"))
+
+	b.requireEffects(t, "a", "b", "c")
 }

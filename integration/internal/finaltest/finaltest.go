@@ -7,6 +7,7 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
@@ -27,11 +28,13 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"FollowsTheLastParkedRetry":  testFollowsTheLastParkedRetry,
 		"FailedCallbackLeavesStuck":  testFailedCallbackLeavesStuck,
 		"HandlersVariablesAreCaught": testHandlersVariablesAreCaught,
+		"HandlersValuesCanBeRead":    testHandlersValuesCanBeRead,
 		"EarlierCallLeavesStuck":     testEarlierCallLeavesStuck,
 	})
 	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{
 		"SwallowedErrorIsNotFinal":       testSwallowedErrorIsNotFinal,
 		"CallbackOutlastsLostConnection": testCallbackOutlastsLostConnection,
+		"CallbacksQueryTimeoutIsRetried": testCallbacksQueryTimeoutIsRetried,
 		"QueryTimeoutLeavesStuck":        testQueryTimeoutLeavesStuck,
 	})
 	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"NeedsNoAuditLog": testNeedsNoAuditLog})
@@ -123,6 +126,14 @@ func testHandlersVariablesAreCaught(t *testing.T, d dbtest.Driver) {
 				return s.write(oldCtx, "lost")
 			case "swallowed-write":
 				_ = s.write(context.WithoutCancel(oldCtx), "lost")
+			case "swallowed-in-old-tx":
+				_ = writeInOldTx(ctx)
+			case "swallowed-with-old-context":
+				_ = s.write(oldCtx, "lost")
+			case "swallowed-with-new-timeout":
+				limited, cancel := context.WithTimeout(oldCtx, time.Hour)
+				defer cancel()
+				_ = s.write(limited, "lost")
 			case "swallowed-publish":
 				_ = s.outbox.Publish("OrderFailed", message.NewMessageWithContext(oldCtx, "lost", nil))
 			}
@@ -130,7 +141,10 @@ func testHandlersVariablesAreCaught(t *testing.T, d dbtest.Driver) {
 		}
 		return errors.Join(errNoAddress, idempotency.OnFinalFailure(oldCtx, callback))
 	})
-	mistakes := []string{"old-tx", "old-context", "swallowed-write", "swallowed-publish"}
+	mistakes := []string{
+		"old-tx", "old-context", "swallowed-write", "swallowed-in-old-tx", "swallowed-with-old-context",
+		"swallowed-with-new-timeout", "swallowed-publish",
+	}
 
 	for _, mistake := range mistakes {
 		s.send(t, mistake)
@@ -138,6 +152,25 @@ func testHandlersVariablesAreCaught(t *testing.T, d dbtest.Driver) {
 	}
 
 	s.awaitEffects(t, map[string]int{"dead letter": len(mistakes)})
+}
+
+// A logger or tracer that was made from the old context reads its values, and may check its error.
+func testHandlersValuesCanBeRead(t *testing.T, d dbtest.Driver) {
+	s := open(t, d)
+	s.start(t, s.broker, func(msg *message.Message) error {
+		oldCtx := msg.Context()
+		callback := func(ctx context.Context, _ error) error {
+			if oldCtx.Err() == nil {
+				return errors.New("the handler's context should have ended")
+			}
+			return s.write(ctx, message.HandlerNameFromCtx(context.WithoutCancel(oldCtx)))
+		}
+		return errors.Join(errNoAddress, idempotency.OnFinalFailure(oldCtx, callback))
+	})
+
+	s.send(t, "1")
+
+	s.awaitEffects(t, map[string]int{"failed": 1, "OrderFailed": 1, "ship": 1})
 }
 
 // Both events' first calls fail, but only event 2 goes on to learn what became of its call.
@@ -196,6 +229,27 @@ func testCallbackOutlastsLostConnection(t *testing.T, d dbtest.Driver) {
 
 	s.awaitEffects(t, map[string]int{"failed": 1, "OrderFailed": 1})
 	require.EqualValues(t, 2, callbacks.Load())
+}
+
+// The handler's permanent error must not make the callback's timeout look permanent too.
+func testCallbacksQueryTimeoutIsRetried(t *testing.T, d dbtest.Driver) {
+	s := open(t, d)
+	var runs atomic.Int64
+	s.start(t, s.withParking(), func(msg *message.Message) error {
+		isFirstRun := runs.Add(1) == 1
+		callback := func(ctx context.Context, _ error) error {
+			if isFirstRun {
+				return s.exec(ctx, "do $$ begin raise query_canceled; end $$")
+			}
+			return nil
+		}
+		return errors.Join(errNoAddress, idempotency.OnFinalFailure(msg.Context(), callback))
+	})
+
+	s.send(t, "1")
+
+	s.awaitEffects(t, map[string]int{"failed": 1, "OrderFailed": 1})
+	require.EqualValues(t, 2, runs.Load(), "the event should have been parked once")
 }
 
 func testQueryTimeoutLeavesStuck(t *testing.T, d dbtest.Driver) {

@@ -21,6 +21,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
+	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/shards"
 )
 
@@ -54,6 +55,10 @@ func open(t *testing.T, d dbtest.Driver) database {
 	if d == dbtest.PGXPool {
 		return onPgxpool(t, s)
 	}
+	return onDatabaseSQL(s)
+}
+
+func onDatabaseSQL(s dbtest.Subject) database {
 	return database{
 		Subject: s, store: s.Store,
 		exec: func(ctx context.Context, text string) error { return dbtest.ErrorOf(s.DB().ExecContext(ctx, text)) },
@@ -70,8 +75,8 @@ func open(t *testing.T, d dbtest.Driver) database {
 	}
 }
 
-func onPgxpool(t *testing.T, s dbtest.Subject) database {
-	store := s.OpenPgxStore(t, pgtest.Config(t, 4))
+func onPgxpool(t *testing.T, s dbtest.Subject, opts ...postgres.Option) database {
+	store := s.OpenPgxStore(t, pgtest.Config(t, 4), opts...)
 	return database{
 		Subject: s, store: store,
 		exec: func(ctx context.Context, text string) error { return dbtest.ErrorOf(store.DB().Exec(ctx, text)) },

@@ -110,6 +110,11 @@ func TestCanceledStatements(t *testing.T) {
 	unprotectedtest.RunCanceledStatements(t, dbtest.Drivers{dbtest.MySQL})
 }
 
+func TestPassingFaults(t *testing.T) {
+	t.Parallel()
+	unprotectedtest.RunPassingFaults(t, dbtest.Drivers{dbtest.MySQL})
+}
+
 func TestFinalFailures(t *testing.T) {
 	t.Parallel()
 	finaltest.Run(t, drivers)

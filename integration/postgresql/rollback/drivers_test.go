@@ -5,12 +5,15 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"math"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 	"gorm.io/gorm"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
@@ -38,7 +41,7 @@ func TestCopyFromMatchesAPool(t *testing.T) {
 	})
 }
 
-// This differs from a pool, because PostgreSQL gives such a COPY the same SQLSTATE as a timeout.
+// This differs from a pool, because the source may have run into a passing fault of its own.
 func TestCopyFromThatPgxAbortsFailsTheAttempt(t *testing.T) {
 	t.Parallel()
 	s := open(t, "pgx")
@@ -47,13 +50,50 @@ func TestCopyFromThatPgxAbortsFailsTheAttempt(t *testing.T) {
 		func(int) ([]any, error) { return nil, errors.New("broken source") },
 		func(int) ([]any, error) { return []any{"not a number"}, nil },
 	} {
-		err := s.deliverUntilNack(t, func(ctx context.Context) {
-			_ = s.db.exec(ctx, s.insert("1"))
-			_, _ = s.db.pgx.CopyFrom(ctx, pgx.Identifier{s.schema, "item"}, []string{"id"}, pgx.CopyFromSlice(1, next))
-		})
+		for _, subscriberID := range []string{withoutOption, readCommitted} {
+			err := s.deliver(t, subscriberID, func(ctx context.Context) {
+				_ = s.db.exec(ctx, s.insert("1"))
+				_, _ = s.db.pgx.CopyFrom(ctx, pgx.Identifier{s.schema, "item"}, []string{"id"}, pgx.CopyFromSlice(1, next))
+			})
 
-		require.ErrorContains(t, err, "57014")
-		require.Empty(t, s.takeRows(t))
+			require.ErrorContains(t, err, "57014")
+			require.Empty(t, s.takeRows(t))
+		}
+	}
+}
+
+// pgx closes its connection if such a value isn't in the batch's first statement, which must not be
+// mistaken for an outage.
+func TestValueThatPgxCannotEncodeInABatchFailsTheEvent(t *testing.T) {
+	t.Parallel()
+	s := open(t, "pgx")
+	send := func(ctx context.Context, ids ...int64) error {
+		batch := &pgx.Batch{}
+		for _, id := range ids {
+			batch.Queue(s.insert("$1"), id)
+		}
+		return s.db.pgx.SendBatch(ctx, batch).Close()
+	}
+
+	for name, handler := range map[string]func(ctx context.Context) error{
+		"first statement": func(ctx context.Context) error { return send(ctx, math.MaxInt64, 1) },
+		"later statement": func(ctx context.Context) error { return send(ctx, 1, math.MaxInt64, 2) },
+		"swallowed": func(ctx context.Context) error {
+			_ = send(ctx, 1, math.MaxInt64, 2)
+			return nil
+		},
+	} {
+		for _, subscriberID := range []string{withoutOption, readCommitted} {
+			runs := 0
+			deliver := s.failingConsumer(t, subscriberID, func(ctx context.Context) error {
+				runs++
+				return handler(ctx)
+			}, idempotency.WithMaxHold(time.Second))
+
+			require.ErrorContains(t, deliver(), "greater than maximum value", name)
+			require.Equal(t, 1, runs, name)
+			require.Empty(t, s.takeRows(t))
+		}
 	}
 }
 

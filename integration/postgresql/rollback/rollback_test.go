@@ -17,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
@@ -25,7 +26,7 @@ import (
 
 func TestSwallowedPassingFaultIsRetried(t *testing.T) {
 	t.Parallel()
-	faults := []string{raise("40P01"), raise("55P03"), raise("57014"), "select pg_terminate_backend(pg_backend_pid())"}
+	faults := []string{raise("40P01"), raise("55P03"), raise("57014"), raise("54000"), "select pg_terminate_backend(pg_backend_pid())"}
 
 	eachClient(t, func(t *testing.T, s *service) {
 		t.Helper()
@@ -62,7 +63,7 @@ func TestRecoveryFromAPassingFaultIsNotCalledIgnoring(t *testing.T) {
 	})
 }
 
-// Only pgx lets the store see such a statement.
+// Only pgx lets the store see a deadline that the handler set itself.
 func TestSwallowedExpiredDeadlineIsRetried(t *testing.T) {
 	t.Parallel()
 	s := open(t, "pgx")
@@ -70,6 +71,37 @@ func TestSwallowedExpiredDeadlineIsRetried(t *testing.T) {
 	s.requireRetryAfter(t, func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, 0)
 		defer cancel()
+		return s.db.exec(ctx, s.insert("2"))
+	})
+}
+
+// This error shares its SQLSTATE with the server's own limits, but a retry would only get it again.
+func TestValueTooLargeForAnIndexIsUndone(t *testing.T) {
+	t.Parallel()
+	eachClient(t, func(t *testing.T, s *service) {
+		t.Helper()
+		notes := s.schema + ".note"
+		require.NoError(t, s.onPool.exec(t.Context(), "create table "+notes+" (text text primary key)"))
+
+		var rejection error
+		err := s.deliver(t, readCommitted, func(ctx context.Context) {
+			rejection = s.db.exec(ctx, "insert into "+notes+" select string_agg(md5(i::text), '') from generate_series(1, 200) i")
+			_ = s.db.exec(ctx, s.insert("1"))
+		})
+
+		require.NoError(t, err)
+		require.Equal(t, "54000", sqlstate.Of(rejection))
+		require.Len(t, s.takeRows(t), 1)
+	})
+}
+
+func TestSwallowedHandWrittenTimeoutIsRetried(t *testing.T) {
+	t.Parallel()
+	s := open(t, "pgx")
+
+	s.requireRetryAfter(t, func(ctx context.Context) error {
+		ctx, cancel := context.WithCancel(ctx)
+		cancel()
 		return s.db.exec(ctx, s.insert("2"))
 	})
 }

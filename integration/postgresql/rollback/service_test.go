@@ -191,14 +191,22 @@ func (s *service) openDB(tb testing.TB, clientName string) (db *sql.DB) {
 // consumer returns a function that delivers a new event to a handler that always returns nil.
 func (s *service) consumer(tb testing.TB, subscriberID string, handler func(ctx context.Context), options ...idempotency.Option) func() error {
 	tb.Helper()
+	return s.failingConsumer(tb, subscriberID, func(ctx context.Context) error {
+		handler(ctx)
+		return nil
+	}, options...)
+}
+
+// failingConsumer is like consumer, but its handler can return an error.
+func (s *service) failingConsumer(tb testing.TB, subscriberID string, handler func(ctx context.Context) error, options ...idempotency.Option) func() error {
+	tb.Helper()
 	idem, err := idempotency.New(s.store, append([]idempotency.Option{
 		idempotency.WithSubscriberID(subscriberID), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}),
 	}, options...)...)
 	require.NoError(tb, err)
 
 	handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
-		handler(msg.Context())
-		return nil, nil
+		return nil, handler(msg.Context())
 	})
 	return func() error { return dbtest.ErrorOf(handle(message.NewMessage(watermill.NewUUID(), nil))) }
 }

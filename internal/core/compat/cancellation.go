@@ -9,7 +9,7 @@ import (
 //
 // database/sql refuses a statement whose context has ended before any driver sees it, so its call to
 // the context's Err method is the only trace of that statement. If we stop recognizing the call, a
-// handler that swallows the error commits without the statement. TestEndedContexts guards against
+// handler that swallows the error commits without the statement. TestPassingFaults guards against
 // that.
 
 // ErrReader is the kind of code that called an ended context's Err method.

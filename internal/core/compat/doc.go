@@ -14,7 +14,7 @@
 //     committed. See TestInnerRetry.
 //   - Context.Err in core/handlerctx depends on its caller's package. It detects when database/sql
 //     refuses a statement because the handler's context has ended, so that WithStatementRollback
-//     and OnFinalFailure don't commit without that statement. See TestEndedContexts.
+//     and OnFinalFailure don't commit without that statement. See TestPassingFaults.
 //   - HasInnerRetry in core/compat depends on the handler's call stack. It reports a
 //     middleware.Retry that Context.Done can't detect because middleware.Timeout hides it. See
 //     TestRetryBehindTimeout.

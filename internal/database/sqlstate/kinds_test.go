@@ -72,3 +72,23 @@ func TestKindsOfErrors(t *testing.T) {
 		}
 	}
 }
+
+func TestServerLimitsAreToldFromLargeValues(t *testing.T) {
+	t.Parallel()
+	raisedBy := func(routine string) error { return &pgconn.PgError{Code: "54000", Routine: routine} }
+	numbered := func(number uint16) error { return &numberedError{number, [5]byte([]byte("HY000"))} }
+
+	for _, err := range []error{
+		raisedBy("GetNewTransactionId"), raisedBy("GetNewMultiXactId"), raisedBy("mdextend"), raisedBy(""),
+		numbered(1038), numbered(1197),
+	} {
+		require.True(t, sqlstate.MayBeServerLimit(err), "%#v", err)
+	}
+
+	for _, err := range []error{
+		raisedBy("_bt_check_third_page"), raisedBy("index_form_tuple_context"), raisedBy("make_tsvector"),
+		&pgconn.PgError{Code: "54001"}, numbered(1406), errors.New("54000"),
+	} {
+		require.False(t, sqlstate.MayBeServerLimit(err), "%#v", err)
+	}
+}

@@ -28,7 +28,7 @@ func IsTemporary(err error) bool {
 		return isInterrupted(err)
 	case "25006", "26000": // The session is read-only, or a pooler drops prepared statements.
 		return false
-	case "08P01": // PgBouncer has lost its server.
+	case "08P01": // PgBouncer has lost its server. It also uses this code for a failed login.
 		return true
 	default:
 		return Fault(err) == database

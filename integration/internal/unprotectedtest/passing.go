@@ -1,0 +1,230 @@
+package unprotectedtest
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/postgres"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+// These are the subscriber IDs of handlers with and without WithStatementRollback.
+const (
+	withOption    = "with-option"
+	withoutOption = "without-option"
+)
+
+// RunPassingFaults checks that a handler with WithStatementRollback never commits half an event
+// after it has swallowed an error that another attempt might not get.
+func RunPassingFaults(t *testing.T, drivers dbtest.Drivers) {
+	drivers.Run(t, dbtest.Scenarios{"EndedContext": testEndedContext})
+	drivers.Only("MySQL").Run(t, dbtest.Scenarios{
+		"LockTimeout": testSwallowedLockTimeout,
+		"ServerLimit": testSwallowedServerLimit,
+	})
+}
+
+func openWithStatementRollback(t *testing.T, d dbtest.Driver) database {
+	s := d.Open(t)
+	if d == dbtest.PGXPool {
+		return onPgxpool(t, s, postgres.WithStatementRollback(withOption))
+	}
+
+	s.Backend = s.With(t, sqlstore.WithStatementRollback(withOption))
+	return onDatabaseSQL(s)
+}
+
+// subscribe returns a function that delivers an event to a handler that always returns nil.
+func (db database) subscribe(t *testing.T, subscriberID string, handle func(ctx context.Context)) func(ctx context.Context, eventID string) {
+	idem, err := idempotency.New(db.store,
+		idempotency.WithSubscriberID(subscriberID), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}))
+	require.NoError(t, err)
+
+	handler := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+		handle(msg.Context())
+		return nil, nil
+	})
+	return func(ctx context.Context, eventID string) {
+		_, _ = handler(message.NewMessageWithContext(ctx, eventID, nil))
+	}
+}
+
+// takeLabels counts and deletes the committed labels.
+func (db database) takeLabels(t *testing.T) int {
+	labels := dbtest.SelectInt(t, db.Pool, "select count(*) from effect")
+	db.Exec(t, "delete from effect")
+	return labels
+}
+
+// slowHandler writes two labels and swallows the errors. It also calls a slow API, and on the first
+// delivery its context ends during that call.
+type slowHandler func(ctx context.Context, write, callAPI func(ctx context.Context))
+
+// interruptedHandlers lose a write when their context ends.
+var interruptedHandlers = map[string]slowHandler{
+	"second write is refused": func(ctx context.Context, write, callAPI func(context.Context)) {
+		write(ctx)
+		callAPI(ctx)
+		write(ctx)
+	},
+	"every write is refused": func(ctx context.Context, write, callAPI func(context.Context)) {
+		callAPI(ctx)
+		write(ctx)
+		write(ctx)
+	},
+	"timeout for the whole handler": func(ctx context.Context, write, callAPI func(context.Context)) {
+		ctx, cancel := context.WithTimeout(ctx, time.Hour)
+		defer cancel()
+		write(ctx)
+		callAPI(ctx)
+		write(ctx)
+	},
+	"timeout for one write": func(ctx context.Context, write, callAPI func(context.Context)) {
+		write(ctx)
+		callAPI(ctx)
+		ctx, cancel := context.WithTimeout(ctx, time.Hour)
+		defer cancel()
+		write(ctx)
+	},
+	"only the last write is detached": func(ctx context.Context, write, callAPI func(context.Context)) {
+		callAPI(ctx)
+		write(ctx)
+		write(context.WithoutCancel(ctx))
+	},
+}
+
+// finishingHandlers do all of their work even though their context ends.
+var finishingHandlers = map[string]slowHandler{
+	"call comes last": func(ctx context.Context, write, callAPI func(context.Context)) {
+		write(ctx)
+		write(ctx)
+		callAPI(ctx)
+		_ = ctx.Err()
+	},
+	"everything is detached": func(ctx context.Context, write, callAPI func(context.Context)) {
+		limited, cancel := context.WithTimeout(ctx, time.Hour)
+		defer cancel()
+		write(context.WithoutCancel(ctx))
+		write(context.WithoutCancel(ctx))
+		callAPI(limited)
+	},
+	"detached after the call": func(ctx context.Context, write, callAPI func(context.Context)) {
+		write(ctx)
+		callAPI(ctx)
+		write(context.WithoutCancel(ctx))
+	},
+	"detached with a new timeout": func(ctx context.Context, write, callAPI func(context.Context)) {
+		limited, cancel := context.WithTimeout(ctx, time.Hour)
+		defer cancel()
+		write(limited)
+		callAPI(limited)
+
+		detached, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Hour)
+		defer cancel()
+		write(detached)
+	},
+}
+
+// deliverTwice delivers an event whose context ends, and then redelivers it. It returns how often
+// the handler ran.
+func (db database) deliverTwice(t *testing.T, subscriberID string, isTimeout bool, handler slowHandler) (runs int) {
+	const timeout = time.Minute
+	first, shutDown := context.WithTimeout(t.Context(), timeout)
+	defer shutDown()
+
+	write := func(ctx context.Context) { _ = db.write(ctx) }
+	callAPI := func(ctx context.Context) {
+		if runs > 1 {
+			return
+		}
+		if !isTimeout {
+			shutDown()
+		}
+		<-ctx.Done()
+	}
+	deliver := db.subscribe(t, subscriberID, func(ctx context.Context) {
+		runs++
+		handler(ctx, write, callAPI)
+	})
+
+	eventID := watermill.NewUUID()
+	deliver(first, eventID)
+	deliver(t.Context(), eventID)
+	return runs
+}
+
+func testEndedContext(t *testing.T, d dbtest.Driver) {
+	d.Simulate(t, func(t *testing.T) {
+		db := openWithStatementRollback(t, d)
+
+		for _, isTimeout := range []bool{false, true} {
+			for name, handler := range interruptedHandlers {
+				require.Equal(t, 2, db.deliverTwice(t, withOption, isTimeout, handler), name)
+				require.Equal(t, 2, db.takeLabels(t), name)
+			}
+
+			for name, handler := range finishingHandlers {
+				require.Equal(t, 1, db.deliverTwice(t, withOption, isTimeout, handler), name)
+				require.Equal(t, 2, db.takeLabels(t), name)
+			}
+
+			// Without the option, only pgx fails the attempt, because its statement reaches the store.
+			if d != dbtest.PGXPool {
+				require.Equal(t, 1, db.deliverTwice(t, withoutOption, isTimeout, interruptedHandlers["second write is refused"]))
+				require.Equal(t, 1, db.takeLabels(t))
+			}
+		}
+	})
+}
+
+// MySQL undoes only the statement that timed out, so the rest of the transaction could commit.
+func testSwallowedLockTimeout(t *testing.T, d dbtest.Driver) {
+	db := openWithStatementRollback(t, d)
+	db.Exec(t, "create table stock (id int primary key)")
+	db.Exec(t, "insert into stock values (1)")
+
+	holder, err := db.Pool.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	defer func() { _ = holder.Rollback() }()
+	require.NoError(t, dbtest.ErrorOf(holder.ExecContext(t.Context(), "delete from stock where id = 1")))
+
+	db.requireRetryAfter(t, func(ctx context.Context) error {
+		require.NoError(t, db.exec(ctx, "set innodb_lock_wait_timeout = 1"))
+		return db.exec(ctx, "delete from stock where id = 1")
+	})
+}
+
+func testSwallowedServerLimit(t *testing.T, d dbtest.Driver) {
+	db := openWithStatementRollback(t, d)
+	db.Exec(t, "create procedure fill_binlog_cache() signal sqlstate 'HY000' set mysql_errno = 1197")
+
+	db.requireRetryAfter(t, func(ctx context.Context) error { return db.exec(ctx, "call fill_binlog_cache()") })
+}
+
+// requireRetryAfter replaces the second write of a handler's first run with fail, and checks that
+// only the option causes a second run.
+func (db database) requireRetryAfter(t *testing.T, fail handlerFunc) {
+	for subscriberID, wantLabels := range map[string]int{withOption: 2, withoutOption: 1} {
+		var fault error
+		deliver := db.subscribe(t, subscriberID, func(ctx context.Context) {
+			_ = db.write(ctx)
+			if fault == nil {
+				fault = fail(ctx)
+				return
+			}
+			_ = db.write(ctx)
+		})
+
+		deliver(t.Context(), "1")
+
+		require.Error(t, fault)
+		require.Equal(t, wantLabels, db.takeLabels(t), subscriberID)
+	}
+}
