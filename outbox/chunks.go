@@ -1,11 +1,23 @@
 package outbox
 
+import (
+	"errors"
+	"slices"
+)
+
 // These limits apply to each INSERT statement. A message larger than maxInsertBytes is inserted on
 // its own.
 const (
 	maxInsertMessages = 10
 	maxInsertBytes    = 1 << 20
 )
+
+// errTooLarge means that an INSERT wasn't sent, because it's too long for a MySQL server. Users see
+// it only for a single message, whose payload nearly doubles in size by being base64-encoded in the
+// envelope and again in the statement.
+var errTooLarge = errors.New(
+	"the message is larger than half of the server's max_allowed_packet, so it can't be stored; " +
+		"raise max_allowed_packet and restart your service")
 
 // chunkWriter groups messages into chunks that each take one INSERT statement.
 type chunkWriter struct {
@@ -35,8 +47,20 @@ func (w *chunkWriter) flush() error {
 		return nil
 	}
 
-	err := w.insert(w.chunk)
+	chunk := w.chunk
 	w.chunk = nil
 	w.bytes = 0
-	return err
+
+	err := w.insert(chunk)
+	if !errors.Is(err, errTooLarge) || len(chunk) == 1 {
+		return err
+	}
+
+	// The server's limit is lower than ours, so each message may still fit on its own.
+	for single := range slices.Chunk(chunk, 1) {
+		if err := w.insert(single); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -153,11 +153,7 @@ func mySQLBytes(data []byte) string {
 // runInsert runs an INSERT, unless it's too long for the server.
 func (m mySQL) runInsert(ctx context.Context, q querier, query string) error {
 	if len(query) > m.maxStatementBytes {
-		// The payload is base64-encoded in the envelope and again here, which nearly doubles its
-		// size.
-		err := errors.New("the message is larger than half of the server's max_allowed_packet, so it can't be stored; " +
-			"raise max_allowed_packet and restart your service")
-		return invalidMessageError{err: err}
+		return invalidMessageError{err: errTooLarge}
 	}
 
 	return execute(ctx, q, query)

@@ -38,6 +38,7 @@ func runDelayStatements(t *testing.T, drivers dbtest.Drivers) {
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"DelaySQL/Lock": rewritten(testMovesTakeTurns)})
 	drivers.Only("MySQL").Run(t, dbtest.Scenarios{
 		"DelaySQL/PacketLimit": rewritten(testDelayedMessageMustFitInAPacket),
+		"DelaySQL/SmallPacket": rewritten(testSmallMessagesFitInASmallPacket),
 		"DelaySQL/RowsRead":    rewritten(testMoveReadsFewRows),
 	})
 }
@@ -288,9 +289,36 @@ func testDelayedMessageMustFitInAPacket(t *testing.T, o *rewrittenOutbox) {
 	defer func() { require.NoError(t, tx.Rollback()) }()
 
 	for _, ctx := range []context.Context{t.Context(), outbox.InTx(t.Context(), tx)} {
-		err := publisher.Publish("labels", allDelayed(ctx, century, strings.Repeat("x", 5000))...)
+		err := publisher.Publish("labels", allDelayed(ctx, century, "small", strings.Repeat("x", 5000))...)
 		require.ErrorContains(t, err, "max_allowed_packet")
 	}
+}
+
+// Each message fits in a packet, but no two do.
+func testSmallMessagesFitInASmallPacket(t *testing.T, o *rewrittenOutbox) {
+	o.pool.Rewrite(strings.NewReplacer("@@max_allowed_packet", "5000").Replace)
+	publisher := o.start(t)
+	tx, err := o.pool.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	inTx := outbox.InTx(t.Context(), tx)
+	want := Numbered("a", 9)
+	immediate := make([]*message.Message, 3)
+	for i := range immediate {
+		immediate[i] = message.NewMessageWithContext(inTx, want[i], nil)
+	}
+
+	for _, messages := range [][]*message.Message{
+		immediate, allDelayed(inTx, century, want[3:6]...), allDelayed(t.Context(), century, want[6:]...),
+	} {
+		for _, msg := range messages {
+			msg.Payload = make([]byte, 2000)
+		}
+		require.NoError(t, publisher.Publish("labels", messages...))
+	}
+	require.NoError(t, tx.Commit())
+	makeDue(t, o.db)
+
+	require.Equal(t, want, o.broker.UUIDs(t, len(want)))
 }
 
 func testMoveReadsFewRows(t *testing.T, o *rewrittenOutbox) {
