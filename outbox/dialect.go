@@ -78,8 +78,8 @@ type connectionManager interface {
 // leaseDialect manages the lease, which lets only one instance forward the table at a time.
 //
 // A [sequentialForwarder] takes the lease for one batch and identifies it by the batch's first
-// offset. A [keyedForwarder] holds the lease continuously under an owner ID. Both compete for the
-// same lease, so they can run side by side.
+// offset. A [keyedForwarder] holds the lease under an owner ID for as long as it has work. Both
+// compete for the same lease, so they can run side by side.
 type leaseDialect interface {
 	// takeBatch leases the next batch and returns its messages. It returns no messages if another
 	// instance has the lease.

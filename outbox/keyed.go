@@ -85,7 +85,7 @@ func (f *keyedForwarder) loop(ctx context.Context) {
 			// Give the runs time to finish, then stay away long enough for another instance to take
 			// the lease.
 			f.waitForRuns(graceCtx, f.lastRunStart().Add(maxRunTime))
-			f.deletePublishedAndRelease(graceCtx)
+			f.stepDown(graceCtx)
 			wait.Sleep(ctx, yieldInterval)
 			continue
 		}
@@ -109,7 +109,7 @@ func (f *keyedForwarder) loop(ctx context.Context) {
 	// Leave enough of the grace period to delete what the last runs publish.
 	runGrace := min(f.publishGrace, inFlightGrace)
 	f.waitForRuns(graceCtx, time.Now().Add(runGrace))
-	f.deletePublishedAndRelease(graceCtx)
+	f.stepDown(graceCtx)
 }
 
 // pollAndStartRuns polls the table and, if this instance has the lease, starts new runs and indexes
@@ -223,6 +223,7 @@ func (f *keyedForwarder) waitForNextPoll(ctx context.Context) {
 			// Waiting for the last run lets one pass delete the messages of all of them.
 			if len(f.runs) == 0 && len(f.published) > 0 {
 				f.pacer.followUp()
+				f.releaseIfIdle(ctx)
 			}
 		case <-f.pacer.wakeups:
 		case <-time.After(delay):

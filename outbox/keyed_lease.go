@@ -76,15 +76,45 @@ func (f *keyedForwarder) publisherSeemsBroken() bool {
 	return f.hasFailed && !f.hasPublished.Load()
 }
 
-// deletePublishedAndRelease deletes the published messages and releases the lease in one
-// transaction, so that the next holder doesn't publish them again.
-func (f *keyedForwarder) deletePublishedAndRelease(ctx context.Context) {
+// releaseIfIdle gives up the lease if there's nothing to do but wait for the next pass. A crash
+// during that wait would repeat the published messages, and leave the lease for others to wait out.
+func (f *keyedForwarder) releaseIfIdle(ctx context.Context) {
+	hasWork := len(f.index.queues) > 0 || f.timeToNextPass() <= 0
+	if hasWork || f.isDraining() {
+		return
+	}
+
+	ctx, cancel := withPollGrace(ctx)
+	defer cancel()
+
+	if err := f.deletePublishedAndRelease(ctx); err != nil {
+		f.recordPollFailure(err)
+		return
+	}
+
+	// Unless a commit announces new messages, the next pass can start with a peek.
+	f.tableState = tableEmpty
+}
+
+// stepDown gives up the lease. If the database can't be told, the lease expires by itself.
+func (f *keyedForwarder) stepDown(ctx context.Context) {
 	if f.hasLease() || len(f.published) > 0 {
-		// If this fails, the lease expires by itself.
-		_ = f.deletePublishedThen(ctx, func(conn *sql.Conn) error {
-			return f.outbox.dialect.releaseLease(ctx, conn, f.owner)
-		})
+		_ = f.deletePublishedAndRelease(ctx)
 	}
 
 	f.leasedAt = time.Time{}
+}
+
+// deletePublishedAndRelease deletes the published messages and releases the lease in one
+// transaction, so that the next holder doesn't publish them again.
+func (f *keyedForwarder) deletePublishedAndRelease(ctx context.Context) error {
+	err := f.deletePublishedThen(ctx, func(conn *sql.Conn) error {
+		return f.outbox.dialect.releaseLease(ctx, conn, f.owner)
+	})
+	if err != nil {
+		return err
+	}
+
+	f.leasedAt = time.Time{}
+	return nil
 }

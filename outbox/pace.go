@@ -90,8 +90,8 @@ func (p *pacer) endPass(hasFoundMessages bool) {
 	p.allowedAt = p.dueAt.Add(-savedUp)
 }
 
-// followUp brings the next pass forward once messages have been published, since that pass deletes
-// them and frees the lease for the other instances.
+// followUp brings the next pass forward once messages have been published. If the pace allows it at
+// once, that pass also deletes them, which saves a transaction.
 func (p *pacer) followUp() {
 	p.hasFollowUp = true
 	p.dueAt = p.allowedAt

@@ -123,8 +123,8 @@ func TestCommitsAreForwardedAtOnceUntilTrafficIsHeavy(t *testing.T) {
 }
 
 // keepBusy stores a message just after each pass, until the forwarder has used up its burst. No commit
-// wakes the forwarder, as with InTx or a producer in another process. The last message has then been
-// published, but not deleted.
+// wakes the forwarder, as with InTx or a producer in another process. The forwarder is then waiting
+// for its next pass.
 func (s *service) keepBusy(t *testing.T, broker *broker) {
 	t.Helper()
 	pass(0)
@@ -138,10 +138,9 @@ func (s *service) keepBusy(t *testing.T, broker *broker) {
 		require.Len(t, broker.messages, 1)
 		broker.receive(t, 1)
 	}
-	require.Equal(t, 1, s.waiting(t))
 }
 
-func TestSteadyTrafficTakesOneTransactionPerPass(t *testing.T) {
+func TestSteadyTrafficTakesTwoTransactionsPerPass(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, order outbox.Option) {
 		s, broker, trace := setup(t), newBroker(), &tracer{}
@@ -155,13 +154,50 @@ func TestSteadyTrafficTakesOneTransactionPerPass(t *testing.T) {
 		}
 
 		require.Len(t, broker.messages, 20)
-		require.EqualValues(t, 10, trace.transactions.Load())
+		require.EqualValues(t, 20, trace.transactions.Load())
+	})
+}
+
+func TestPassThatIsDueDeletesThePreviousBatch(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, broker, trace := setup(t), newBroker(), &tracer{}
+		s.traced(t, trace, order).forward(t, broker)
+		pass(time.Second)
+		trace.transactions.Store(0)
+		broker.refuse = func(msg *message.Message) error {
+			if string(msg.Payload) == "first" {
+				s.storeQuietly(t, "second")
+			}
+			return nil
+		}
+
+		s.publish(t, "first")
+		pass(0)
+
+		require.Len(t, broker.messages, 2)
+		require.EqualValues(t, 3, trace.transactions.Load())
+	})
+}
+
+// Nothing has announced a message, so the pass after the last one has no need for a transaction.
+func TestTrafficEndsWithAPeek(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, broker, trace := setup(t), newBroker(), &tracer{}
+		s.traced(t, trace, order).forward(t, broker)
+		s.keepBusy(t, broker)
+		trace.statements.Store(0)
+
+		pass(outbox.PassInterval)
+
+		require.EqualValues(t, 1, trace.statements.Load())
 	})
 }
 
 func TestStatementsOfASteadyPass(t *testing.T) {
 	t.Parallel()
-	for want, order := range map[int64]outbox.Option{6: outbox.WithKey(nil), 8: byPayload} {
+	for want, order := range map[int64]outbox.Option{8: outbox.WithKey(nil), 11: byPayload} {
 		pgtest.Simulate(t, func(t *testing.T) {
 			s, broker, trace := setup(t), newBroker(), &tracer{}
 			s.traced(t, trace, order).forward(t, broker)
@@ -177,14 +213,20 @@ func TestStatementsOfASteadyPass(t *testing.T) {
 	}
 }
 
+// The batch is full, so the forwarder would go straight on to its next pass.
 func TestStoppingBetweenPassesDeletesTheLastBatch(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, order outbox.Option) {
 		s, broker := setup(t), newBroker()
-		stop := s.traced(t, &tracer{}, order).forward(t, broker)
-		s.keepBusy(t, broker)
+		s.storeQuietly(t, strings.Repeat("x", 4<<20))
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		broker.refuse = func(*message.Message) error {
+			stop()
+			return nil
+		}
 
-		stop()
+		require.NoError(t, s.traced(t, &tracer{}, order).Forward(ctx, broker, nil))
 
 		require.Zero(t, s.waiting(t))
 	})
@@ -194,12 +236,16 @@ func TestFailedPassStillDeletesThePreviousBatch(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, broker := setup(t), newBroker()
+		broker.refuse = func(*message.Message) error {
+			s.insertLeased(t, "not a time")
+			return nil
+		}
+		s.storeQuietly(t, "")
+
 		s.forward(t, broker)
-		s.keepBusy(t, broker)
+		pass(0)
 
-		s.insertLeased(t, "not a time")
-		pass(outbox.PassInterval)
-
+		require.Len(t, broker.messages, 1)
 		require.Equal(t, 1, s.waiting(t))
 	})
 }

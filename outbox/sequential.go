@@ -14,9 +14,9 @@ import (
 // others go first. A healthy broker is much faster.
 const slowPublishThreshold = time.Second
 
-// sequentialForwarder publishes messages one at a time, in order. It leases a batch and publishes
-// it. The next pass deletes that batch and leases another in the same transaction, so a busy
-// instance keeps the lease until it finds the table empty.
+// sequentialForwarder publishes messages one at a time, in order. It leases a batch, publishes it
+// and deletes it, which releases the lease. If the next pass is due by then, one transaction deletes
+// the batch and leases another.
 //
 // An instance with a broken or slow broker connection would hold up the whole outbox each time it
 // won the lease. It therefore polls less often, and stands by for as long as other instances are
@@ -154,7 +154,11 @@ func (f *sequentialForwarder) waitAfterBatch(ctx context.Context, messages []sto
 		// There's nothing to gain from letting more messages accumulate.
 	case len(messages) == 0 && f.lastPublishWasSlow:
 		wait.Sleep(ctx, yieldInterval)
+	case f.pacer.isPassDue():
+		// The pass deletes the batch, which saves a transaction.
 	default:
+		// A crash during the wait mustn't repeat the batch, or leave its lease for others to wait out.
+		f.deletePublished(ctx)
 		f.pacer.waitForPass(ctx)
 	}
 }

@@ -43,8 +43,8 @@ func isFullBatch(messages []storedMessage) bool {
 }
 
 // publishBatch publishes leased messages in order until one fails or time runs out. If they all go
-// out, the next pass deletes them. Otherwise, it releases the batch at once, so that another instance
-// can try the rest.
+// out, the caller has to delete them. Otherwise, it releases the batch at once, so that another
+// instance can try the rest.
 func (f *sequentialForwarder) publishBatch(ctx context.Context, messages []storedMessage) {
 	lease := &batchLease{firstOffset: messages[0].offset}
 

@@ -35,6 +35,8 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"CommitWakesTheForwarder/keyed":            testCommitWakesTheForwarder(ByLetter),
 		"EmptyPassLeavesTheLeaseFree/total":        testEmptyPassLeavesTheLeaseFree(outbox.WithKey(nil)),
 		"EmptyPassLeavesTheLeaseFree/keyed":        testEmptyPassLeavesTheLeaseFree(ByLetter),
+		"HoldsNothingBetweenPasses/total":          testHoldsNothingBetweenPasses(outbox.WithKey(nil)),
+		"HoldsNothingBetweenPasses/keyed":          testHoldsNothingBetweenPasses(ByLetter),
 		"ShutdownForwardsTheRest/total":            simulated(testShutdownForwardsTheRest(outbox.WithKey(nil))),
 		"ShutdownForwardsTheRest/keyed":            simulated(testShutdownForwardsTheRest(ByLetter)),
 		"IsListed":                                 testIsListed,

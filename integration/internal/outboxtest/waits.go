@@ -19,6 +19,9 @@ import (
 // pollInterval is the pause of a forwarder that has found nothing.
 const pollInterval = 200 * time.Millisecond
 
+// passInterval is the time between two passes of a busy forwarder.
+const passInterval = 25 * time.Millisecond
+
 // The simulated clock stands still unless somebody pauses, so it shows whether a message has waited for a poll.
 func testCommitWakesTheForwarder(key outbox.Option) func(t *testing.T, d dbtest.Driver) {
 	return func(t *testing.T, d dbtest.Driver) {
@@ -68,6 +71,40 @@ func testEmptyPassLeavesTheLeaseFree(key outbox.Option) func(t *testing.T, d dbt
 
 			synctest.Wait()
 			require.Len(t, broker.Messages, 1)
+		})
+	}
+}
+
+// A crash between two passes must neither repeat a message nor make other instances wait. The traffic
+// lasts long enough for the forwarder to start pausing between passes.
+func testHoldsNothingBetweenPasses(key outbox.Option) func(t *testing.T, d dbtest.Driver) {
+	return func(t *testing.T, d dbtest.Driver) {
+		d.Simulate(t, func(t *testing.T) {
+			db, _ := d.Empty(t, 4)
+			Hide(t, db)
+			box, broker := Open(t, db, key), NewBroker()
+			Publish(t, db, box, "first")
+			Forward(t, box, broker)
+			broker.Next(t)
+			synctest.Wait()
+
+			for _, uuid := range Numbered("a", 15) {
+				Publish(t, db, box, uuid)
+				<-time.After(passInterval)
+				synctest.Wait()
+
+				require.Len(t, broker.Messages, 1)
+				require.Equal(t, uuid, broker.Next(t).UUID)
+				require.Zero(t, Backlog(t, box))
+
+				// On PostgreSQL, an empty table has no lease.
+				if d.Is("MySQL") {
+					require.Zero(t, dbtest.SelectInt(t, db, "select held_until > utc_timestamp(6) from idempotency_outbox_lease"))
+				}
+				if d.Is("SQLite") {
+					require.Zero(t, dbtest.SelectInt(t, db, "select count(*) from idempotency_outbox_lease"))
+				}
+			}
 		})
 	}
 }
