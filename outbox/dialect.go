@@ -41,7 +41,7 @@ type dialect interface {
 	// lastOffset returns the highest offset, or zero if the table is empty.
 	lastOffset(ctx context.Context, q querier) (int64, error)
 
-	// list returns the offsets and sizes of up to limit messages in the range (after, last], in
+	// list returns the IDs and sizes of up to limit messages in the range (after, last], in
 	// order. If it returns a message, it also returns that transaction's earlier ones in the range.
 	list(ctx context.Context, q querier, after, last int64, limit int) ([]entry, error)
 
@@ -116,7 +116,7 @@ func nextBatchOffsets(ctx context.Context, d dialect, q querier, maxOffset int64
 	if err != nil {
 		return nil, err
 	}
-	return offsetsWithin(entries, maxBatchMessages, maxBatchBytes), nil
+	return offsetsOf(entriesWithin(entries, maxBatchMessages, maxBatchBytes)), nil
 }
 
 // offsetsUpToLast returns the range of all offsets up to the table's last message.

@@ -13,7 +13,7 @@ func TestScanAddsNothingBehindASkippedMessage(t *testing.T) {
 	const missed = pageSize + 5
 	idx, table := newIndex(), listed{}.plus(pageSize+10, 1)
 	table.walk(t, &idx)
-	idx.skippedBefore.remove(missed)
+	idx.skippedBefore.remove(rowID{offset: missed})
 
 	table.walk(t, &idx)
 	require.Equal(t, missed-1, idx.indexed.count)
@@ -47,14 +47,14 @@ func TestScanDoesNotEndBeforeAnIndexedMessage(t *testing.T) {
 
 	table.walk(t, &idx)
 
-	require.True(t, idx.indexed.has(backlog))
+	require.True(t, idx.indexed.has(rowID{offset: backlog}))
 }
 
 func TestScanAddsAllLargeMessagesAheadOfASkippedOne(t *testing.T) {
 	t.Parallel()
 	idx, table := newIndex(), listed{}.plus(20, maxBatchBytes)
 	table.walk(t, &idx)
-	idx.skippedBefore.remove(11)
+	idx.skippedBefore.remove(rowID{offset: 11})
 
 	table.walk(t, &idx)
 

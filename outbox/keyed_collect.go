@@ -38,7 +38,7 @@ func (f *keyedForwarder) collectCompleted(r *run) {
 		if stored := r.messages[r.collected]; stored.exists() {
 			f.published = append(f.published, stored.rowID)
 		}
-		f.index.removeFirst(r.queue, r.offsets[r.collected])
+		f.index.removeFirst(r.queue, r.entries[r.collected].rowID)
 		r.collected++
 	}
 }
@@ -60,9 +60,9 @@ func (f *keyedForwarder) finishRun(r *run) {
 
 // reportIfHung records a failure if an overdue run is still waiting for the publisher.
 func (f *keyedForwarder) reportIfHung(r *run) {
-	hasPendingMessage := int(r.collected) < len(r.offsets)
+	hasPendingMessage := int(r.collected) < len(r.entries)
 	if !r.isAbandoned() && r.isOverdue() && hasPendingMessage {
-		f.recordPublishFailure(messageError{offset: r.offsets[r.collected], err: errPublisherHung})
+		f.recordPublishFailure(messageError{offset: r.entries[r.collected].offset, err: errPublisherHung})
 	}
 }
 

@@ -106,7 +106,7 @@ func (f *keyedForwarder) executePlan(ctx context.Context, conn *sql.Conn, plan p
 func (f *keyedForwarder) loadRuns(ctx context.Context, conn *sql.Conn, runs []*run) error {
 	var offsets []int64
 	for _, r := range runs {
-		offsets = append(offsets, r.offsets...)
+		offsets = append(offsets, offsetsOf(r.entries)...)
 	}
 	if len(offsets) == 0 {
 		return nil

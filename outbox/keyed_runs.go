@@ -2,6 +2,7 @@ package outbox
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -31,9 +32,9 @@ const (
 // [keyedForwarder]'s main loop collects.
 type run struct {
 	queue   *keyQueue
-	offsets []int64
+	entries []entry
 
-	// messages has an element for each offset. It's the zero value if that message has been deleted
+	// messages has an element for each entry. It's the zero value if that message has been deleted
 	// since it was indexed.
 	messages []storedMessage
 
@@ -56,8 +57,7 @@ type run struct {
 }
 
 // setMessages gives each run its messages from those that a poll has loaded, and reports whether all
-// of them were there. A planned run covers the first entries of its queue, whose stamps rule out any
-// newer message that reuses an offset.
+// of them were there. The stamps rule out any newer message that reuses an offset.
 func setMessages(runs []*run, loaded []storedMessage) bool {
 	byID := make(map[rowID]storedMessage, len(loaded))
 	for _, stored := range loaded {
@@ -66,8 +66,8 @@ func setMessages(runs []*run, loaded []storedMessage) bool {
 
 	isComplete := true
 	for _, r := range runs {
-		r.messages = make([]storedMessage, len(r.offsets))
-		for i, e := range r.queue.entries[:len(r.offsets)] {
+		r.messages = make([]storedMessage, len(r.entries))
+		for i, e := range r.entries {
 			r.messages[i] = byID[e.rowID]
 			isComplete = isComplete && r.messages[i].exists()
 		}
@@ -123,11 +123,9 @@ func (f *keyedForwarder) planRuns() []*run {
 			}
 		}
 
-		planned = append(planned, &run{
-			queue:      queue,
-			offsets:    offsetsWithin(queue.entries, maxRunMessages, maxRunBytes),
-			largeBytes: largeBytes,
-		})
+		// The run needs its own copy, because a scan can remove entries from the queue.
+		entries := slices.Clone(entriesWithin(queue.entries, maxRunMessages, maxRunBytes))
+		planned = append(planned, &run{queue: queue, entries: entries, largeBytes: largeBytes})
 	}
 	return planned
 }

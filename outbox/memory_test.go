@@ -27,7 +27,7 @@ func TestRunsCountBytes(t *testing.T) {
 
 		var got []int
 		for _, r := range k.planRuns() {
-			got = append(got, len(r.offsets))
+			got = append(got, len(r.entries))
 		}
 
 		require.Equal(t, test.want, got, name)

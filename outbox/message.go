@@ -18,8 +18,8 @@ import (
 )
 
 // rowID identifies a message in the table. The offset alone isn't enough, because offsets repeat if
-// the sequence falls behind, as it can after a failover. The stamp is computed from the row's
-// columns and tells such messages apart. See [outboxes.PostgreSQLStamp].
+// the table is truncated, or its sequence falls behind in a failover. The stamp is computed from the
+// row's columns and tells such messages apart. See [outboxes.PostgreSQLStamp].
 type rowID struct {
 	offset int64
 	stamp  int64
@@ -38,8 +38,7 @@ func (m storedMessage) exists() bool {
 	return m.offset != 0
 }
 
-// entry describes a stored message without keeping its contents in memory. Its stamp is zero if it
-// comes from [dialect.list], which doesn't read stamps.
+// entry describes a stored message without keeping its contents in memory.
 type entry struct {
 	rowID
 
@@ -113,18 +112,24 @@ func decodeMessage(stored storedMessage) (topic string, msg *message.Message, er
 	return envelope.Topic, msg, nil
 }
 
-// offsetsWithin returns the offsets of as many leading entries as fit within both limits. The first
-// entry is exempt from maxBytes, or an oversized message would never be forwarded.
-func offsetsWithin(entries []entry, maxMessages, maxBytes int) []int64 {
-	var offsets []int64
+// entriesWithin returns as many leading entries as fit within both limits. The first entry is exempt
+// from maxBytes, or an oversized message would never be forwarded.
+func entriesWithin(entries []entry, maxMessages, maxBytes int) []entry {
 	totalBytes := 0
 	for i, e := range entries {
 		totalBytes += e.size
 		isTooLarge := i > 0 && totalBytes > maxBytes
 		if i == maxMessages || isTooLarge {
-			break
+			return entries[:i]
 		}
-		offsets = append(offsets, e.offset)
+	}
+	return entries
+}
+
+func offsetsOf(entries []entry) []int64 {
+	offsets := make([]int64, len(entries))
+	for i, e := range entries {
+		offsets[i] = e.offset
 	}
 	return offsets
 }

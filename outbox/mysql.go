@@ -218,8 +218,8 @@ func (m mySQL) lastOffset(ctx context.Context, q querier) (int64, error) {
 }
 
 func (m mySQL) list(ctx context.Context, q querier, after, last int64, limit int) ([]entry, error) {
-	const query = "select id, size from {table} where id > %d and id <= %d order by id limit %d"
-	return queryEntries(ctx, q, m.expand(query, after, last, limit))
+	const query = "select id, %s, size from {table} where id > %d and id <= %d order by id limit %d"
+	return queryEntries(ctx, q, m.expand(query, outboxes.MySQLStamp, after, last, limit))
 }
 
 func (m mySQL) load(ctx context.Context, q querier, offsets []int64) ([]storedMessage, error) {

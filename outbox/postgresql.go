@@ -299,7 +299,7 @@ func (p postgreSQL) lastOffset(ctx context.Context, q querier) (int64, error) {
 
 func (p postgreSQL) list(ctx context.Context, q querier, after, last int64, limit int) ([]entry, error) {
 	const (
-		selectEntries = `select "offset", coalesce({payloadSize}, 0) from {table}
+		selectEntries = `select "offset", {stamp}, coalesce({payloadSize}, 0) from {table}
 		where `
 		inPage = `"offset" > $1 and "offset" <= cast($2 as bigint) order by "offset" limit $3`
 	)

@@ -190,7 +190,7 @@ func TestFirstPageKeepsItsLimits(t *testing.T) {
 		for last, limit := range map[int64]int{2: 10, 10: 2} {
 			page, err := s.pg.list(t.Context(), s.db, 0, last, limit)
 			require.NoError(t, err)
-			require.Equal(t, []int64{1, 2}, offsetsWithin(page, maxBatchMessages, maxBatchBytes))
+			require.Equal(t, []int64{1, 2}, offsetsOf(entriesWithin(page, maxBatchMessages, maxBatchBytes)))
 		}
 	})
 }

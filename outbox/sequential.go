@@ -28,8 +28,8 @@ type sequentialForwarder struct {
 	lastPublishErr     error
 	lastPublishWasSlow bool
 
-	// failedOffset is the offset of the latest message that couldn't be published.
-	failedOffset int64
+	// failed is the latest message that couldn't be published.
+	failed rowID
 }
 
 func newSequentialForwarder(f *forwarder) *sequentialForwarder {
@@ -109,6 +109,18 @@ func (f *sequentialForwarder) takeBatchIfNeeded(ctx context.Context, q querier) 
 		return nil, err
 	}
 
+	// A lower offset than the failed message's is either a late commit, or a sign that the offsets
+	// have started again and may never pass it.
+	if first.Valid && first.Int64 < f.failed.offset {
+		isStored, err := f.isStored(ctx, q, f.failed)
+		if err != nil {
+			return nil, err
+		}
+		if !isStored {
+			f.failed = rowID{}
+		}
+	}
+
 	hasProgressed := f.recordProgress(first)
 	shouldStandBy := hasProgressed && f.isPublisherUnhealthy()
 	isEmpty := !first.Valid
@@ -122,13 +134,13 @@ func (f *sequentialForwarder) takeBatchIfNeeded(ctx context.Context, q querier) 
 // recordProgress records the table's first offset, and reports whether it has changed. If a failed
 // message has left the table, it also resolves the broker failure and logs that.
 func (f *sequentialForwarder) recordProgress(first sql.NullInt64) bool {
-	isFailedMessageGone := !first.Valid || first.Int64 > f.failedOffset
+	isFailedMessageGone := !first.Valid || first.Int64 > f.failed.offset
 	if isFailedMessageGone {
 		f.brokerFailures.resolve()
 	}
 
 	hasProgressed := first.Int64 != f.firstOffset
-	wasBlocked := f.lastPublishErr != nil && f.firstOffset == f.failedOffset
+	wasBlocked := f.lastPublishErr != nil && f.firstOffset == f.failed.offset
 	if hasProgressed && wasBlocked {
 		f.logger.Info("idempotency: outbox stands by on this instance after failing to publish a message, "+
 			"because another instance seems to have taken over or the message was discarded; "+

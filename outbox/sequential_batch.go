@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"database/sql"
+	"slices"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -61,7 +62,7 @@ func (f *sequentialForwarder) publishBatch(ctx context.Context, messages []store
 		f.lastPublishErr = f.publishMessage(ctx, lease, stored)
 		f.lastPublishWasSlow = time.Since(publishStart) >= slowPublishThreshold
 		if f.lastPublishErr != nil {
-			f.recordPublishFailure(stored.offset, f.lastPublishErr)
+			f.recordPublishFailure(stored.rowID, f.lastPublishErr)
 			f.releaseBatch(ctx, lease)
 			return
 		}
@@ -104,7 +105,7 @@ func (f *sequentialForwarder) publishMessage(ctx context.Context, lease *batchLe
 
 		case <-ticker.C:
 			f.renewOrRelease(ctx, lease, renewals)
-			if f.isDeleted(graceCtx, stored.offset) {
+			if f.isDeleted(graceCtx, stored.rowID) {
 				cancelMessage()
 			}
 
@@ -127,26 +128,30 @@ func (f *sequentialForwarder) renewOrRelease(ctx context.Context, lease *batchLe
 
 // isDeleted reports whether a message is known to have left the table, because another instance
 // published it or an operator discarded it. It returns false if the query fails.
-func (f *sequentialForwarder) isDeleted(ctx context.Context, offset int64) bool {
+func (f *sequentialForwarder) isDeleted(ctx context.Context, id rowID) bool {
 	ctx, cancel := context.WithTimeout(ctx, renewalInterval)
 	defer cancel()
 
-	first, err := queryInTx(ctx, f.outbox, f.outbox.dialect.firstOffset)
-	if err != nil {
-		return false
-	}
-
-	return !first.Valid || first.Int64 > offset
+	isStored, err := queryInTx(ctx, f.outbox, func(ctx context.Context, q querier) (bool, error) {
+		return f.isStored(ctx, q, id)
+	})
+	return err == nil && !isStored
 }
 
-func (f *sequentialForwarder) recordPublishFailure(offset int64, err error) {
-	f.failedOffset = offset
+// isStored reports whether a message is in the table, where another may have taken its offset.
+func (f *sequentialForwarder) isStored(ctx context.Context, q querier, id rowID) (bool, error) {
+	entries, err := f.outbox.dialect.list(ctx, q, id.offset-1, id.offset, maxBatchMessages)
+	return slices.ContainsFunc(entries, func(e entry) bool { return e.rowID == id }), err
+}
+
+func (f *sequentialForwarder) recordPublishFailure(id rowID, err error) {
+	f.failed = id
 
 	// The failed message will be first once the earlier ones are deleted. Recording that now keeps
 	// the next poll from mistaking it for another instance's progress.
-	f.firstOffset = offset
+	f.firstOffset = id.offset
 
-	f.brokerFailures.record(messageError{offset: offset, err: err})
+	f.brokerFailures.record(messageError{offset: id.offset, err: err})
 }
 
 // releaseBatch deletes the messages published so far and releases the lease. It runs

@@ -145,7 +145,7 @@ func (s *sqlite) lastOffset(ctx context.Context, q querier) (int64, error) {
 }
 
 func (s *sqlite) list(ctx context.Context, q querier, after, last int64, limit int) ([]entry, error) {
-	const query = "select id, length(envelope) from {table} where id > ? and id <= ? order by id limit ?"
+	const query = "select id, {stamp}, length(envelope) from {table} where id > ? and id <= ? order by id limit ?"
 	return queryEntries(context.WithoutCancel(ctx), q, s.expand(query), after, last, limit)
 }
 
@@ -155,8 +155,9 @@ func (s *sqlite) load(ctx context.Context, q querier, offsets []int64) ([]stored
 }
 
 func (s *sqlite) delete(ctx context.Context, q querier, published []rowID) error {
-	offsets, stamps := joinRowIDs(published)
-	query := "delete from {table} where id in (" + offsets + ") and {stamp} in (" + stamps + ")"
+	// The pairs alone wouldn't use the primary key.
+	offsets, _ := joinRowIDs(published)
+	query := "delete from {table} where id in (" + offsets + ") and (id, {stamp}) in (values " + joinRowIDPairs(published) + ")"
 	if err := s.execWrite(ctx, q, query); err != nil {
 		return err
 	}

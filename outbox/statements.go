@@ -3,7 +3,9 @@ package outbox
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"strconv"
+	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
@@ -39,10 +41,10 @@ func queryMessages(ctx context.Context, q querier, query string, args ...any) ([
 	return queryAll(ctx, q, scan, query, args...)
 }
 
-// queryEntries runs a query that selects each message's offset and size.
+// queryEntries runs a query that selects each message's offset, stamp and size.
 func queryEntries(ctx context.Context, q querier, query string, args ...any) ([]entry, error) {
 	scan := func(rows *sql.Rows, e *entry) error {
-		return rows.Scan(&e.offset, &e.size)
+		return rows.Scan(&e.offset, &e.stamp, &e.size)
 	}
 	return queryAll(ctx, q, scan, query, args...)
 }
@@ -77,6 +79,17 @@ func joinRowIDs(ids []rowID) (offsetList, stampList string) {
 		stamps[i] = id.stamp
 	}
 	return joinInts(offsets), joinInts(stamps)
+}
+
+// joinRowIDPairs returns the offset and stamp of each ID as a list such as "(1,70),(2,70)". Messages
+// that are stored together can share a stamp, so two separate lists could also match a new message
+// that reuses an offset.
+func joinRowIDPairs(ids []rowID) string {
+	pairs := make([]string, len(ids))
+	for i, id := range ids {
+		pairs[i] = fmt.Sprintf("(%d,%d)", id.offset, id.stamp)
+	}
+	return strings.Join(pairs, ",")
 }
 
 // joinInts formats numbers as a comma-separated list, such as "1,2,3".

@@ -62,6 +62,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	})
 	runOnSQLite(t, drivers.Only("SQLite"))
 	runStuck(t, drivers)
+	runTruncate(t, drivers)
 	runDelays(t, drivers)
 	runDelayStatements(t, drivers)
 }

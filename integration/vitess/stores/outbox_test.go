@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"errors"
 	"fmt"
 	"net"
 	"strings"
@@ -128,6 +129,40 @@ func TestVitessOutbox(t *testing.T) {
 			outboxtest.Forward(t, keyed, to)
 
 			require.ElementsMatch(t, want, to.UUIDs(t, len(want)))
+			outboxtest.AwaitEmpty(t, total)
+		})
+
+		// On an unsharded keyspace, the new messages get the same numbers. They also share a stamp.
+		t.Run(keyspace+"/keeps a new message when a truncated one is confirmed", func(t *testing.T) {
+			dbtest.ExecuteAll(t, db, "truncate "+table)
+			require.NoError(t, store(t, "a0", 1).Commit())
+			sending, confirmed := make(chan struct{}), make(chan struct{})
+			var hasRejected atomic.Bool
+			to := outboxtest.NewBroker()
+			to.Refuse = func(msg *message.Message) error {
+				switch {
+				case msg.UUID == "a0":
+					close(sending)
+					<-confirmed
+				case msg.UUID == "b1" && !hasRejected.Swap(true):
+					return errors.New("no such queue")
+				case msg.UUID == "c1":
+					close(confirmed)
+				}
+				return nil
+			}
+			outboxtest.Forward(t, keyed, to)
+			await.Receive(t, sending)
+
+			dbtest.ExecuteAll(t, db, "truncate "+table)
+			tx, err := db.BeginTx(t.Context(), nil)
+			require.NoError(t, err)
+			ctx := outbox.OnShard(outbox.InTx(t.Context(), tx), "shard")
+			require.NoError(t, total.Publish("labels",
+				message.NewMessageWithContext(ctx, "b1", nil), message.NewMessageWithContext(ctx, "c1", nil)))
+			require.NoError(t, tx.Commit())
+
+			require.ElementsMatch(t, []string{"a0", "b1", "c1"}, to.UUIDs(t, 3))
 			outboxtest.AwaitEmpty(t, total)
 		})
 

@@ -198,7 +198,7 @@ select generate_series(1, case when pg_is_in_recovery() then 2 else case
 	else 0 end end);
 
 -- list
-select "offset", coalesce(octet_length(payload::text), 0) from shop.idempotency_outbox
+select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0), coalesce(octet_length(payload::text), 0) from shop.idempotency_outbox
 	where "offset" > $1 and "offset" <= cast($2 as bigint) order by "offset" limit $3;
 
 -- load

@@ -188,7 +188,7 @@ select generate_series(1, case when pg_is_in_recovery() then 2 else case
 	else 0 end end);
 
 -- list
-select "offset", coalesce(octet_length(payload), 0) from shop.idempotency_outbox
+select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0), coalesce(octet_length(payload), 0) from shop.idempotency_outbox
 	where "offset" > $1 and "offset" <= cast($2 as bigint) order by "offset" limit $3;
 
 -- load
@@ -198,7 +198,7 @@ select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uui
 select from shop.idempotency_outbox where "offset" >= cast($1 as bigint) order by "offset" limit 1 for update;
 
 -- take
-select "offset", coalesce(octet_length(payload), 0) from shop.idempotency_outbox
+select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0), coalesce(octet_length(payload), 0) from shop.idempotency_outbox
 	where "offset" >= (with server as (select hashtextextended(extract(epoch from pg_postmaster_start_time())::text
 	|| ' ' || extract(epoch from pg_stat_get_bgwriter_stat_reset_time())::text || ' ' || pg_relation_filepath(to_regclass('shop.idempotency_outbox_pkey')), 0) as epoch, coalesce(pg_sequence_last_value(to_regclass('shop.idempotency_outbox_offset_seq')), 0) as sequence_value)
 	select case when epoch = $4::bigint and sequence_value >= $5::bigint then least(cast($6 as bigint),

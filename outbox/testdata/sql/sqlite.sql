@@ -57,7 +57,7 @@ select min(id) from main.idempotency_outbox;
 select coalesce(max(id), 0) from main.idempotency_outbox;
 
 -- list
-select id, length(envelope) from main.idempotency_outbox where id > ? and id <= ? order by id limit ?;
+select id, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0), length(envelope) from main.idempotency_outbox where id > ? and id <= ? order by id limit ?;
 
 -- load
 select id, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0), envelope from main.idempotency_outbox where id in (1,2) order by id;
@@ -65,23 +65,20 @@ select id, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0)
 -- take
 select max(held_until > strftime('%Y-%m-%dT%H:%M:%fZ', 'now', 0 || ' seconds')) from main.idempotency_outbox_lease where holder <> ?;
 
--- take
-delete from main.idempotency_outbox_lease;
-
--- take
-insert into main.idempotency_outbox_lease (holder, held_until) values (?, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', ? || ' seconds'));
-
--- take
-select id, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0), envelope from main.idempotency_outbox where id in (1) order by id;
-
 -- setLease
 update main.idempotency_outbox_lease set held_until = strftime('%Y-%m-%dT%H:%M:%fZ', 'now', ? || ' seconds') where holder = ?;
+
+-- hold
+delete from main.idempotency_outbox_lease;
+
+-- hold
+insert into main.idempotency_outbox_lease (holder, held_until) values (?, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', ? || ' seconds'));
 
 -- release
 delete from main.idempotency_outbox_lease where holder = ?;
 
 -- delete
-delete from main.idempotency_outbox where id in (1,2) and coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0) in (10,20);
+delete from main.idempotency_outbox where id in (1,2) and (id, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0)) in (values (1,10),(2,20));
 
 -- backlog
 select count(*), coalesce((julianday('now') - julianday(min(created_at))) * 86400, 0) from main.idempotency_outbox;

@@ -70,7 +70,7 @@ select min(id), @@autocommit from `shop`.idempotency_outbox;
 select max(id) from `shop`.idempotency_outbox;
 
 -- list
-select id, size from `shop`.idempotency_outbox where id > 1 and id <= 2 order by id limit 3;
+select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), size from `shop`.idempotency_outbox where id > 1 and id <= 2 order by id limit 3;
 
 -- load
 set workload = 'olap';
@@ -79,17 +79,7 @@ set workload = 'olap';
 select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), envelope from `shop`.idempotency_outbox where id in (1,2) order by id limit 2;
 
 -- take
-select id, size from `shop`.idempotency_outbox where id > 0 and id <= 1 order by id limit 100;
-
--- take
-update `shop`.idempotency_outbox_lease set message_id = 1, held_until = utc_timestamp(6) + interval 10 second
-	where id = 1 and held_until <= utc_timestamp(6);
-
--- take
-select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), envelope from `shop`.idempotency_outbox where id in (1) order by id limit 1;
-
--- take
-update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 1;
+select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), size from `shop`.idempotency_outbox where id > 0 and id <= 1 order by id limit 100;
 
 -- setLease
 update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 10 second where id = 1 and message_id = 1;
@@ -105,7 +95,10 @@ select message_id = 9 from `shop`.idempotency_outbox_lease where id = 1;
 update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 9;
 
 -- delete
-delete /*+ index(idempotency_outbox primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from `shop`.idempotency_outbox where id in (1,2) and coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0) in (10,20);
+delete /*+ index(idempotency_outbox primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from `shop`.idempotency_outbox where id in (1,2) and (id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)) in ((1,10),(2,20));
+
+-- delete
+update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 1;
 
 -- backlog
 select count(*), max(timestampdiff(second, created_at, utc_timestamp(6))) from `shop`.idempotency_outbox;
