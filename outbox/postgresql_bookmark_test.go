@@ -61,7 +61,7 @@ func TestBatchIncludesALateCommit(t *testing.T) {
 			s.exec(t, insert("other1"))
 			require.NoError(t, execute(t.Context(), late, s.pg.expand(insert("late2"))))
 			s.exec(t, insert("other2"))
-			s.pool.On(`^with next|^select "offset", coalesce`, func(statement string) string {
+			s.pool.On(`^with next|^select "offset", .*octet_length`, func(statement string) string {
 				s.pool.Reset()
 				require.NoError(t, late.Commit())
 				s.exec(t, insert("successor"))

@@ -117,7 +117,7 @@ func (f *sequentialForwarder) takeBatchIfNeeded(ctx context.Context, q querier) 
 			return nil, err
 		}
 		if !isStored {
-			f.failed = rowID{}
+			f.brokerFailures.resolve()
 		}
 	}
 

@@ -62,6 +62,12 @@ select held_until <= utc_timestamp(6) from `shop`.idempotency_outbox_lease for u
 select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), size from `shop`.idempotency_outbox where id > 0 and id <= 9223372036854775807 order by id limit 100;
 
 -- New
+update `shop`.idempotency_outbox_lease set message_id = 1, held_until = utc_timestamp(6) + interval 10 second where id = 1;
+
+-- New
+select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), envelope from `shop`.idempotency_outbox where id in (1) order by id limit 1;
+
+-- New
 update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 0;
 
 -- New

@@ -65,14 +65,17 @@ select id, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0)
 -- take
 select max(held_until > strftime('%Y-%m-%dT%H:%M:%fZ', 'now', 0 || ' seconds')) from main.idempotency_outbox_lease where holder <> ?;
 
--- setLease
-update main.idempotency_outbox_lease set held_until = strftime('%Y-%m-%dT%H:%M:%fZ', 'now', ? || ' seconds') where holder = ?;
-
--- hold
+-- take
 delete from main.idempotency_outbox_lease;
 
--- hold
+-- take
 insert into main.idempotency_outbox_lease (holder, held_until) values (?, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', ? || ' seconds'));
+
+-- take
+select id, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0), envelope from main.idempotency_outbox where id in (1) order by id;
+
+-- setLease
+update main.idempotency_outbox_lease set held_until = strftime('%Y-%m-%dT%H:%M:%fZ', 'now', ? || ' seconds') where holder = ?;
 
 -- release
 delete from main.idempotency_outbox_lease where holder = ?;

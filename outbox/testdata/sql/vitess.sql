@@ -79,6 +79,16 @@ select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), en
 -- take
 select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), size from `shop`.idempotency_outbox where id > 0 and id <= 1 order by id limit 100;
 
+-- take
+update `shop`.idempotency_outbox_lease set message_id = 1, held_until = utc_timestamp(6) + interval 10 second
+	where id = 1 and held_until <= utc_timestamp(6);
+
+-- take
+select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), envelope from `shop`.idempotency_outbox where id in (1) order by id limit 1;
+
+-- take
+update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 1;
+
 -- setLease
 update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 10 second where id = 1 and message_id = 1;
 
@@ -94,9 +104,6 @@ update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + inter
 
 -- delete
 delete /*+ index(idempotency_outbox primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from `shop`.idempotency_outbox where id in (1,2) and (id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)) in ((1,10),(2,20));
-
--- delete
-update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 1;
 
 -- backlog
 select count(*), max(timestampdiff(second, created_at, utc_timestamp(6))) from `shop`.idempotency_outbox;
