@@ -162,6 +162,15 @@ func (c *course) startOfCommittedRun() entry {
 	return starts[slices.IndexFunc(starts, c.isOfCommittedRun)]
 }
 
+// outboxKey returns the ordering key of the event's messages in the outbox. Without WithKey, all
+// messages share the empty one.
+func (c *course) outboxKey() string {
+	if c.setup[usesOutbox] != "keyed" {
+		return ""
+	}
+	return c.key
+}
+
 func (c *course) hasFailedWith(cause error) bool {
 	// The observer does not learn of a parked event whose messages are refused, so the error in the table counts as well.
 	return slices.ContainsFunc(slices.Concat(c.find(failed, c.subject), c.find(stuck, c.subject)), func(e entry) bool { return e.blames(cause) })

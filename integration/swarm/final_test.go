@@ -78,7 +78,7 @@ func (in *instance) callBack(ctx context.Context, e event, row effect, cause err
 	row.failedRun = row.run
 	row.run = strconv.FormatInt(in.handlerRuns.Add(1), 10)
 	isFirst := !in.saw(calledBack, row.subject)
-	in.note(in.name, started, row.subject, row.run)
+	in.add(entry{actor: in.name, kind: started, subject: row.subject, detail: row.run, transaction: row.run})
 	in.add(entry{actor: in.name, kind: calledBack, subject: row.subject, detail: row.run, err: cause})
 
 	err := in.work(ctx, &e, row)

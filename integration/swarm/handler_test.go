@@ -1,6 +1,7 @@
 package swarm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,6 +40,7 @@ func (in *instance) handleAll(handler string, msgs ...*message.Message) (produce
 			in.note(in.name, startedLate, handler+"/"+msg.UUID, "")
 		}
 	}
+	var firstRun string
 	for _, msg := range msgs {
 		if msg.UUID == "" {
 			return in.handleUnnamed(handler, msg)
@@ -51,7 +53,8 @@ func (in *instance) handleAll(handler string, msgs ...*message.Message) (produce
 		}
 		e := in.eventOf(subject)
 		row := effect{subject: subject, run: strconv.FormatInt(in.handlerRuns.Add(1), 10), payload: string(msg.Payload), line: handler + "/" + e.key}
-		in.note(in.name, started, subject, row.run)
+		firstRun = cmp.Or(firstRun, row.run)
+		in.add(entry{actor: in.name, kind: started, subject: subject, detail: row.run, transaction: firstRun})
 		if err := in.registerCallback(ctx, e, row); err != nil {
 			return nil, err
 		}

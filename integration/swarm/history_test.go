@@ -106,7 +106,9 @@ type entry struct {
 	detail string
 	// role differs between the messages of one run.
 	role string
-	err  error
+	// transaction is the same for the starts of the runs in one batch. It's the batch's first run.
+	transaction string
+	err         error
 }
 
 func (e entry) overlaps(other entry) bool { return e.from <= other.until && other.from <= e.until }

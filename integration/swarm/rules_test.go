@@ -1,6 +1,7 @@
 package swarm
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -59,6 +60,9 @@ var eventRules = map[string]func(c *course) bool{
 	},
 	"No returned message is lost": func(c *course) bool {
 		return !c.isNewlyDone() || c.isClosed() || c.hasPublished(returned) || c.mayLackReturnedMessages()
+	},
+	"Returned messages keep their order": func(c *course) bool {
+		return slices.IsSortedFunc(firstCopies(c.find(returned, c.subject)), compareRoles)
 	},
 	"A delayed message is never early": func(c *course) bool { return !c.saw(early, c.subject) },
 	"A delayed message is never lost": func(c *course) bool {
@@ -140,7 +144,8 @@ var serviceRules = map[string]func(s *snapshot) (problem string, subjects []stri
 		}
 		return s.findOvertaking(sent)
 	},
-	"The outbox keeps the order of commits": (*snapshot).findEarlyMessage,
+	"The outbox keeps the order of commits":           (*snapshot).findEarlyMessage,
+	"The outbox keeps the order within a transaction": (*snapshot).findReorderedMessage,
 	"Nothing is left in the outbox": func(s *snapshot) (string, []string) {
 		if !s.has(usesOutbox) {
 			return "", nil
@@ -251,16 +256,13 @@ func (s *snapshot) findOvertaking(subjects []string) (string, []string) {
 // messages of one ordering key have an order.
 func (s *snapshot) findEarlyMessage() (string, []string) {
 	// latest has the last start of a run whose message has arrived, for each ordering key.
-	latest, hasArrived := map[string]entry{}, map[string]bool{}
-	for _, sent := range s.all(forwarded) {
-		c, key := s.courses[sent.subject], ""
-		if hasArrived[sent.subject+sent.role] || !c.isOfCommittedRun(sent) {
+	latest := map[string]entry{}
+	for _, sent := range firstCopies(s.all(forwarded)) {
+		c := s.courses[sent.subject]
+		if !c.isOfCommittedRun(sent) {
 			continue
 		}
-		hasArrived[sent.subject+sent.role] = true
-		if s.setup[usesOutbox] == "keyed" {
-			key = c.key
-		}
+		key := c.outboxKey()
 		later, commits := latest[key], c.find(processed, c.subject)
 		if len(commits) > 0 && commits[0].number < later.number {
 			return later.subject + " has overtaken " + c.subject, []string{later.subject, c.subject}
@@ -271,6 +273,52 @@ func (s *snapshot) findEarlyMessage() (string, []string) {
 	}
 	return "", nil
 }
+
+// findReorderedMessage looks for a message that has overtaken an earlier one of its transaction. In
+// a batch, that can be another event's.
+func (s *snapshot) findReorderedMessage() (string, []string) {
+	type line struct{ transaction, key string }
+	latest := map[line]entry{}
+
+	for _, sent := range firstCopies(s.all(forwarded)) {
+		c := s.courses[sent.subject]
+		if !c.isOfCommittedRun(sent) {
+			continue
+		}
+
+		start := c.startOfCommittedRun()
+		own := line{transaction: start.transaction, key: c.outboxKey()}
+		ahead, hasAhead := latest[own]
+		latest[own] = sent
+		if !hasAhead {
+			continue
+		}
+
+		startAhead := s.courses[ahead.subject].startOfCommittedRun()
+		if cmp.Or(cmp.Compare(startAhead.number, start.number), compareRoles(ahead, sent)) > 0 {
+			problem := fmt.Sprintf("%s of %s has overtaken %s of %s", ahead.role, ahead.subject, sent.role, sent.subject)
+			return problem, []string{ahead.subject, sent.subject}
+		}
+	}
+	return "", nil
+}
+
+// firstCopies leaves out the messages that have arrived before, since a repeat has no order.
+func firstCopies(arrivals []entry) (first []entry) {
+	type id struct{ run, role string }
+	hasArrived := map[id]bool{}
+
+	for _, e := range arrivals {
+		if own := (id{run: e.detail, role: e.role}); !hasArrived[own] {
+			hasArrived[own] = true
+			first = append(first, e)
+		}
+	}
+	return first
+}
+
+// compareRoles sorts the immediate messages of one run and way as the handler has sent them.
+func compareRoles(a, b entry) int { return strings.Compare(a.role, b.role) }
 
 // unfinished returns the subjects that the service must still finish by itself.
 func (s *snapshot) unfinished() []string {
