@@ -20,6 +20,9 @@ sound=(
 	'ordered-parked ordered  -DFAULTS=3,-DPARKING     -DSAFETY'
 	'parking        parking  -DFAULTS=3               -DSAFETY'
 	'parking-full   parking  -DFAULTS=3,-DROOM=2      -DSAFETY'
+	'outbox         outbox   -DPAGE=2                 -DSAFETY'
+	'outbox-keyed-2 outbox   -DKEYED,-DPAGE=2         -DSAFETY'
+	'outbox-keyed-3 outbox   -DKEYED,-DPAGE=3         -DSAFETY'
 )
 changes=(
 	PUBLISH_BEFORE_COMMIT ACK_BEFORE_COMMIT ACK_ON_ERROR COMMIT_ON_ERROR
@@ -50,6 +53,8 @@ changes_of_parking=(
 	WRITERS_AT_ONCE ANY_ROW_IS_NEXT LEASE_AS_CLAIM DELETED_BEFORE_COMMIT ROW_ID_REUSED DISCARD_WITHOUT_CLAIM
 	DELETED_BEFORE_PUBLISH TURN_KEPT_WHILE_FULL
 )
+changes_of_outbox=(FLOOR_WITHOUT_SNAPSHOT READ_FROM_FIRST)
+changes_of_scan=(NO_SKIP ADDS_BEHIND_SKIPPED NO_REWIND)
 
 command -v spin >/dev/null && command -v gcc >/dev/null || {
 	echo 'check.sh needs spin and gcc: on Debian and Ubuntu, apt-get install spin gcc libc6-dev' >&2
@@ -93,6 +98,8 @@ trap 'rm -rf "$dir"' EXIT
 	for change in "${changes_of_order[@]}"; do echo "$change ordered -D$change -DSAFETY,-DBFS,-O0"; done
 	for change in "${changes_of_parked_order[@]}"; do echo "$change ordered -DPARKING,-D$change -DSAFETY,-DBFS,-O0"; done
 	for change in "${changes_of_parking[@]}"; do echo "$change parking -D$change -DSAFETY,-DBFS,-O0"; done
+	for change in "${changes_of_outbox[@]}"; do echo "$change outbox -D$change -DSAFETY,-DBFS,-O0"; done
+	for change in "${changes_of_scan[@]}"; do echo "$change outbox -DKEYED,-D$change -DSAFETY,-DBFS"; done
 } | xargs -P "$(nproc)" -L 1 ./check.sh check "$dir"
 
 failed=0
@@ -120,7 +127,8 @@ row() {
 printf '%-24s %9s %8s  %s\n' '' states time verdict
 for run in "${sound[@]}"; do row "${run%% *}" holds; done
 for change in "${changes[@]}" "${changes_of_calls[@]}" "${changes_with_keys[@]}" "${changes_of_standby[@]}" \
-	"${changes_of_batches[@]}" "${changes_of_order[@]}" "${changes_of_parked_order[@]}" "${changes_of_parking[@]}"; do
+	"${changes_of_batches[@]}" "${changes_of_order[@]}" "${changes_of_parked_order[@]}" "${changes_of_parking[@]}" \
+	"${changes_of_outbox[@]}" "${changes_of_scan[@]}"; do
 	row "$change" refuted
 done
 
@@ -133,6 +141,8 @@ dead=$(
 	unreached batches
 	comm -12 <(unreached ordered) <(unreached ordered-parked)
 	unreached parking
+	unreached outbox
+	unreached outbox-keyed-2
 )
 if [ -n "$dead" ]; then
 	printf '\nNo run reaches these statements of the model:\n%s\n' "$dead"
