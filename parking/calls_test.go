@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -91,6 +92,39 @@ func TestChangingKeyIsCaughtWhileItsEventWaitsForAnOutage(t *testing.T) {
 		<-time.After(time.Minute)
 		require.EqualValues(t, 8, charges.Load(), "an operator's retry starts over")
 	})
+}
+
+func TestParkedEventMayTakeANewKeyAfterEachFailure(t *testing.T) {
+	t.Parallel()
+	for name, failure := range map[string]error{
+		"plain error": errBroken,
+		"outage":      idempotency.Unavailable(errBroken),
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pgtest.Simulate(t, func(t *testing.T) {
+				s := newShop(t, parking.WithRetries(10), parking.WithBackoff(time.Second, time.Second))
+				var charges, declines atomic.Int64
+				pay := idempotency.Call[int64, bool]{Name: "pay", Do: func(context.Context, string, int64) (bool, error) {
+					return charges.Add(1) == 7, nil
+				}}
+				in := s.start(func(msg *message.Message) error {
+					try := declines.Load()
+					isPaid, err := pay.Once(msg.Context(), strconv.FormatInt(try, 10), try)
+					if err != nil || isPaid {
+						return err
+					}
+					declines.Add(1)
+					return failure
+				})
+
+				in.ship.send("a1")
+
+				s.awaitEffects("ship", "a1")
+				require.EqualValues(t, 7, charges.Load())
+			})
+		})
+	}
 }
 
 func TestOtherKeysContinueAfterAKillDuringACall(t *testing.T) {

@@ -24,7 +24,7 @@ import (
 // It ends an endless series itself, so that a test fails rather than hangs.
 func (s *shop) deliverKeys(msg *message.Message, keys func() []string, result error) error {
 	_, err := s.Middleware.Middleware(func(msg *message.Message) ([]*message.Message, error) {
-		if len(s.charges) > 500 {
+		if len(s.charges) > 2*limits.MaxStableKeyCalls {
 			return nil, idempotency.Permanent(errors.New("the calls have no end"))
 		}
 		for _, key := range keys() {
@@ -94,6 +94,185 @@ func TestChangingKeyEndsAfterAFewCalls(t *testing.T) {
 	}
 }
 
+func TestKeyFromTheClock(t *testing.T) {
+	t.Parallel()
+
+	for _, tick := range []time.Duration{time.Nanosecond, time.Millisecond, time.Second} {
+		for _, latency := range []time.Duration{2 * time.Millisecond, 900 * time.Millisecond, 20 * time.Second} {
+			inBubble(t, fmt.Sprint(tick, "/", latency), func(t *testing.T) {
+				s := openShop(t)
+				s.answer = func(context.Context, int) error { <-time.After(latency); return nil }
+				keys := func() []string { return []string{fmt.Sprint(time.Now().UnixNano() / int64(tick))} }
+				began := time.Now()
+
+				for range 10 {
+					require.Error(t, s.deliverKeys(order("1"), keys, errPaper))
+				}
+
+				require.LessOrEqual(t, len(s.charges), 4)
+				require.Less(t, time.Since(began), 3*time.Minute, "in simulated time, the trials have an end")
+			})
+		}
+	}
+
+	inBubble(t, "WithMovingRows", func(t *testing.T) {
+		s := openShop(t)
+		s.answer = func(context.Context, int) error { <-time.After(100 * time.Millisecond); return nil }
+		keys := func() []string { return []string{fmt.Sprint(len(s.charges), "/", time.Now().Unix())} }
+
+		require.ErrorContains(t, s.deliverKeys(order("1"), keys, nil), "a new operation key")
+
+		require.Less(t, len(s.charges), 30)
+	})
+
+	inBubble(t, "AfterAnotherCallWithStableKeys", func(t *testing.T) {
+		s, mails := openShop(t), 0
+		s.answer = func(context.Context, int) error { <-time.After(time.Second); return nil }
+		mail := idempotency.Call[int, int]{Name: "mail", Do: func(context.Context, string, int) (int, error) {
+			<-time.After(time.Second)
+			mails++
+			return mails, nil
+		}}
+
+		_, err := s.Middleware.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+			for i := range 10 {
+				customer := (mails + i) % 10
+				if _, err := mail.Once(msg.Context(), fmt.Sprint(customer), customer); err != nil {
+					return nil, err
+				}
+			}
+			key := time.Now().Format(time.TimeOnly)
+			_, err := s.capture.Once(msg.Context(), key, payment{key})
+			return nil, err
+		})(order("1"))
+
+		require.ErrorContains(t, err, "a new operation key")
+		require.Len(t, s.charges, 4)
+	})
+}
+
+func TestStableKeysThatReplaceEachOther(t *testing.T) {
+	t.Parallel()
+
+	// movingRows returns the customers in the order of their last call.
+	movingRows := func(s *shop, customers int) func() []string {
+		return func() (keys []string) {
+			for i := range customers {
+				keys = append(keys, fmt.Sprint((len(s.charges)+i)%customers))
+			}
+			return keys
+		}
+	}
+
+	for name, test := range map[string]struct {
+		customers        int
+		latency, timeout time.Duration
+	}{
+		"Few":  {10, time.Millisecond, 20 * time.Millisecond},
+		"Many": {200, 50 * time.Millisecond, 12 * time.Second},
+		"Slow": {20, 20 * time.Second, 402 * time.Second},
+	} {
+		inBubble(t, "MovingRows/"+name, func(t *testing.T) {
+			s, msg := openShop(t), order("1")
+			s.answer = func(context.Context, int) error { <-time.After(test.latency); return nil }
+			ctx, cancel := context.WithTimeout(t.Context(), test.timeout)
+			defer cancel()
+			msg.SetContext(ctx)
+
+			require.NoError(t, s.deliverKeys(msg, movingRows(s, test.customers), nil))
+
+			require.Len(t, s.charges, test.customers)
+			require.Equal(t, []idempotency.Outcome{idempotency.Processed}, s.outcomes())
+		})
+	}
+
+	inBubble(t, "NextUnmailedCustomer", func(t *testing.T) {
+		s, customers := openShop(t), 0
+		next := func() []string {
+			if len(s.charges) == customers {
+				return nil
+			}
+			return []string{fmt.Sprint(len(s.charges))}
+		}
+
+		// The last run finds nobody and uses no response, but a redelivery can still make calls.
+		for _, customers = range []int{4, 20} {
+			err := s.deliverKeys(order("1"), next, nil)
+
+			require.ErrorContains(t, err, fault.UnusedAnswerText)
+			require.NotContains(t, err.Error(), fault.ChangingKeyText)
+			require.Len(t, s.charges, customers)
+		}
+	})
+
+	for answer, end := range map[string]func(*message.Message) bool{
+		"Nack": (*message.Message).Nack,
+		"Ack":  (*message.Message).Ack,
+	} {
+		inBubble(t, "NewKeyAfterEachFailure/"+answer, func(t *testing.T) {
+			s := openShop(t, idempotency.WithRetries(0))
+
+			for try := range 20 {
+				msg := order("1")
+				require.ErrorIs(t, s.deliverKeys(msg, script(fmt.Sprint("deposit P-1/", try)), errPaper), errPaper)
+				end(msg)
+			}
+
+			require.Len(t, s.charges, 1+20)
+		})
+	}
+
+	inBubble(t, "NewKeyAfterEachFailure/SameRequest", func(t *testing.T) {
+		s, try := openShop(t), 0
+		handler := s.Middleware.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+			if _, err := s.capture.Once(msg.Context(), fmt.Sprint(try), payment{"P-1"}); err != nil {
+				return nil, err
+			}
+			if try == 1 {
+				return nil, nil
+			}
+			try++
+			return nil, errPaper
+		})
+
+		_, err := handler(order("1"))
+		require.ErrorContains(t, err, fault.ChangingKeyText, "a retry in place can't drop the first call")
+		_, err = handler(order("1"))
+
+		require.NoError(t, err)
+		require.Len(t, s.charges, 2)
+	})
+
+	inBubble(t, "TrialOutlastsATimeout", func(t *testing.T) {
+		s := openShop(t, idempotency.WithRetries(0))
+
+		for range 20 {
+			msg := order("1")
+			ctx, cancel := context.WithTimeout(t.Context(), 800*time.Millisecond)
+			msg.SetContext(ctx)
+			try := len(s.charges)
+
+			// An interrupted trial nacks the message, and goes on with the redelivery.
+			if err := s.deliverKeys(msg, script(fmt.Sprint(try)), errPaper); err != nil {
+				require.ErrorIs(t, err, errPaper)
+			}
+			cancel()
+		}
+
+		require.Greater(t, len(s.charges), 15)
+	})
+
+	inBubble(t, "HaveALimit", func(t *testing.T) {
+		s, runs := openShop(t), 0
+		keys := func() []string { runs++; return []string{fmt.Sprint(len(s.charges))} }
+
+		require.ErrorContains(t, s.deliverKeys(order("1"), keys, nil), "a new operation key")
+
+		require.Len(t, s.charges, 1+limits.MaxStableKeyCalls)
+		require.Less(t, runs, 3*limits.MaxStableKeyCalls)
+	})
+}
+
 func TestChangingKeyAcrossDeliveries(t *testing.T) {
 	t.Parallel()
 
@@ -121,42 +300,20 @@ func TestChangingKeyAcrossDeliveries(t *testing.T) {
 		require.Len(t, s.charges, calls)
 	})
 
-	inBubble(t, "MayBeDeliberateForADeadLetter", func(t *testing.T) {
-		s := openShop(t)
-
-		for try := range 10 {
-			msg := order("1")
-			err := s.deliverKeys(msg, func() []string { return []string{fmt.Sprint("P-1/", try)} }, errPaper)
-			msg.Ack()
-			require.ErrorIs(t, err, errPaper)
-		}
-
-		require.Len(t, s.charges, 10)
-	})
-
-	inBubble(t, "IsCaughtIfEachRedeliveryHasItsOwn", func(t *testing.T) {
+	inBubble(t, "IsNotExcusedByAHandlersFailure", func(t *testing.T) {
 		s := openShop(t, idempotency.WithRetries(0))
 
-		for try := range 10 {
+		for range 10 {
 			for _, id := range []string{"1", "2"} {
-				keys := func() []string { return []string{"deposit " + id, fmt.Sprint(id, "/", try)} }
-				require.Error(t, s.deliverKeys(order(id), keys, errPaper))
+				msg := order(id)
+				keys := func() []string { return []string{"deposit " + id, id + time.Now().Format(time.TimeOnly)} }
+				require.Error(t, s.deliverKeys(msg, keys, errPaper))
+				msg.Ack()
 			}
+			wait(time.Second)
 		}
 
-		require.Len(t, s.charges, 2*5)
-	})
-
-	inBubble(t, "IsExcusedOnlyOnceByAHandlersFailure", func(t *testing.T) {
-		s := openShop(t)
-
-		for _, keys := range []func() []string{script("P-1"), randomKey, randomKey, randomKey} {
-			msg := order("1")
-			require.Error(t, s.deliverKeys(msg, keys, errPaper))
-			msg.Ack()
-		}
-
-		require.Len(t, s.charges, 1+3)
+		require.Len(t, s.charges, 2*(1+4))
 	})
 
 	inBubble(t, "IsForgottenOnceTheEventSucceeds", func(t *testing.T) {
@@ -195,17 +352,16 @@ func TestChangingKeyAcrossDeliveries(t *testing.T) {
 		msg.Ack()
 		runs = 0
 
-		// After one more call, the handler happens on a key that the first delivery has refused.
+		// After one more call, the handler happens on keys that the first delivery has refused.
 		require.Error(t, s.deliverKeys(order("1"), func() []string {
-			if len(s.charges) > 3 {
-				return []string{"500"}
-			}
 			runs++
-			return []string{"new"}
+			if runs <= 2 {
+				return []string{"new"}
+			}
+			return []string{fmt.Sprint(500 + runs)}
 		}, nil))
 
 		require.Len(t, s.charges, 4)
-		require.Equal(t, limits.RunsBeforeLastUnprovenCall+1, runs)
 	})
 
 	inBubble(t, "LetsAReplayWithAStableKeySucceed", func(t *testing.T) {
@@ -219,7 +375,6 @@ func TestChangingKeyAcrossDeliveries(t *testing.T) {
 
 func TestCallWaitsOnlyForMissingProof(t *testing.T) {
 	t.Parallel()
-	const patience = limits.RunsBeforeLastUnprovenCall
 
 	// Commas separate the runs. callsAfter lists the runs that lead to a call.
 	for name, test := range map[string]struct {
@@ -228,11 +383,14 @@ func TestCallWaitsOnlyForMissingProof(t *testing.T) {
 		isChanging bool
 	}{
 		"TwoUnusedCalls":          {"a, b, c", []int{1, 2, 3}, false},
-		"LastUnprovenCall":        {"a, b, c, d", []int{1, 2, 3, 4 + patience}, true},
+		"LastUnprovenCall":        {"a, b, c, d", []int{1, 2, 3, 5}, false},
+		"AbandonedKey":            {"a, b, c, x, d", []int{1, 2, 3, 6}, true},
+		"StableKeys":              {"a, b, c, d, d, e, e, e, f", []int{1, 2, 3, 5, 8, 10}, false},
+		"InterruptedTrial":        {"a, b, c, d, d, e, e, x, e", []int{1, 2, 3, 5, 11}, true},
+		"RandomAfterStableKeys":   {"a, b, c, d, d, e, e, e, x, y, f", []int{1, 2, 3, 5, 8, 12}, true},
 		"LatestCallIsAskedAgain":  {"a, b, c, d, c d", []int{1, 2, 3, 5}, false},
-		"DroppedCallIsAskedAgain": {"a, b, c, a d, e", []int{1, 2, 3, 4, 5 + patience}, true},
-		"KeyPrecedesLatestCall":   {"a, b, c, e, c d, e", []int{1, 2, 3, 5, 6}, true},
-		"EachCallRestartsTheWait": {"a, b, c, d, d, c d, e", []int{1, 2, 3, 6, 7 + patience}, true},
+		"DroppedCallIsAskedAgain": {"a, b, c, a d, e", []int{1, 2, 3, 4, 6}, false},
+		"KeyPrecedesLatestCall":   {"a, b, c, e, c d, e", []int{1, 2, 3, 5, 6}, false},
 	} {
 		inBubble(t, name, func(t *testing.T) {
 			s, next, runs := openShop(t), script(strings.Split(test.runs, ",")...), 0
@@ -245,7 +403,7 @@ func TestCallWaitsOnlyForMissingProof(t *testing.T) {
 			require.ErrorContains(t, err, fault.UnusedAnswerText)
 			require.Equal(t, test.isChanging, strings.Contains(err.Error(), fault.ChangingKeyText))
 			if test.isChanging {
-				require.ErrorContains(t, err, s.charges[1], "the error names the dropped calls")
+				require.ErrorContains(t, err, s.charges[len(s.charges)-2], "the error names the dropped calls")
 			}
 		})
 	}

@@ -3,6 +3,7 @@ package calls
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
@@ -41,6 +42,7 @@ func (c *Calls) lookUpOrSchedule(call *Pending, rollbackCause error) ([]byte, er
 	if isSame {
 		made.lastAskedRun = c.run
 		if made.response != nil {
+			made.wasRead = true
 			return made.response, nil
 		}
 	}
@@ -82,7 +84,7 @@ func (c *Calls) CheckAllUsed() error {
 	// repeat one that was made.
 	err := fault.WithCallID(unused[0], errUnusedResponse)
 	if len(unused) >= limits.MaxUnprovenCalls {
-		return errors.Join(err, c.series.fail())
+		return errors.Join(err, c.series.failIfRandom())
 	}
 	return err
 }
@@ -133,8 +135,14 @@ func (c *Calls) joinSeries() {
 // schedule makes call the pending call, unless the handler may already have made it under another
 // operation key. In that case, it only requests a rerun. See [series].
 func (c *Calls) schedule(call *Pending) error {
-	isAdmitted, err := c.series.admit(call.ID, c.lookalikes(call))
+	lookalikes := c.lookalikes(call)
+	isAdmitted, err := c.series.admit(call.ID, lookalikes)
 	if err != nil {
+		// The handler may have read a decline and taken a new key on purpose. Only this delivery
+		// needs the old call to be used, so a redelivery gets another chance.
+		if slices.ContainsFunc(lookalikes, func(id ID) bool { return c.made[id].wasRead }) {
+			c.series.reopen()
+		}
 		return err
 	}
 

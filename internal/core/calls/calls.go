@@ -11,8 +11,11 @@
 package calls
 
 import (
+	"context"
+
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // Client holds what the calls of all deliveries share.
@@ -92,6 +95,23 @@ type madeCall struct {
 
 	// lastAskedRun is the latest run of the handler that asked for this call.
 	lastAskedRun int
+
+	// wasRead reports whether the handler has received the response.
+	wasRead bool
+}
+
+// WaitForRun waits if the handler's next run has to show that an operation key doesn't come from
+// the clock. It returns an error if ctx ends during that wait.
+func (c *Calls) WaitForRun(ctx context.Context) error {
+	if c.series == nil {
+		return nil
+	}
+
+	delay := c.series.timeUntilRerun()
+	if delay > 0 && !wait.Sleep(ctx, delay) {
+		return ctx.Err()
+	}
+	return nil
 }
 
 // BeginRun must be called before each run of the handler.
@@ -107,13 +127,6 @@ func (c *Calls) BeginRun(key event.Key) {
 func (c *Calls) EndProcessed() {
 	if c.series != nil {
 		c.unfinished.forget(c.key)
-	}
-}
-
-// EndFailed must be called if the event has failed with an ordinary error from its handler.
-func (c *Calls) EndFailed() {
-	if c.series != nil {
-		c.unfinished.recordHandlerFailure(c.key)
 	}
 }
 

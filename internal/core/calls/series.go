@@ -4,14 +4,14 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
 var errChangingKey = fault.Refusal(fault.ChangingKeyText +
-	"; derive the operation key from the message rather than from a new row's ID, the clock or a random value, " +
-	"and if the handler makes several calls, make them in a fixed order")
+	"; derive the operation key from the message rather than from a new row's ID, the clock or a random value")
 
 // series follows the calls of one event, and stops a handler whose operation key keeps changing.
 // It's safe for concurrent use, because deliveries of one event can overlap.
@@ -23,11 +23,21 @@ var errChangingKey = fault.Refusal(fault.ChangingKeyText +
 //   - It asked for the new call before the latest one was made, and still does.
 //   - It has asked for the latest call in or since the run in which the new call first appeared.
 //
-// A handler that makes its calls in a fixed order shows this on every run. One that ranges over a
-// map doesn't, so a few calls are made without proof. After that, the handler is rerun without a
-// call until it supplies the proof, or has had so many runs that it evidently never will.
+// A handler that makes its calls in a fixed order shows this on every run, and one that ranges over
+// a map soon does. Other correct handlers can't, because their calls move the rows that they loop
+// over, or because they take a new key after each failure. Their keys only change for a reason, so
+// the handler is rerun without a call to see whether the key changes by itself:
+//
+//   - The first three calls need no evidence.
+//   - The fourth needs a key that has appeared twice, which a counter or a random value doesn't.
+//   - Later calls also need one of their keys to have passed a [trial], which a clock doesn't.
+//
+// The event fails if the handler has had so many runs that it evidently never will qualify.
 type series struct {
-	// mu guards all the other fields.
+	// began is when the handler first asked for a call.
+	began time.Time
+
+	// mu guards the fields below.
 	mu sync.Mutex
 
 	// run numbers the handler's runs across deliveries.
@@ -45,17 +55,33 @@ type series struct {
 	// dropped lists the calls that another followed without proof, until they're asked for again.
 	dropped []ID
 
-	// rerunsLeft is how many more runs may end without a call, and fruitlessRuns counts those that
-	// have since the latest call.
-	rerunsLeft    int
-	fruitlessRuns int
+	// rerunsLeft is how many more runs may end without a call.
+	rerunsLeft int
+
+	// trial is for the key that the latest run asked for in vain, if any.
+	trial trial
+
+	// stableFor has the length of the latest trial that was passed, by call name.
+	stableFor map[string]time.Duration
 
 	// err is set once the key is taken to be changing, and refuses all new calls.
 	err error
 }
 
+// trial is a wait between two runs that both ask for the same key. The key passes if the run after
+// the wait asks for it too.
+type trial struct {
+	id ID
+
+	// end is zero until a second run has asked for id.
+	end    time.Time
+	length time.Duration
+}
+
 func newSeries() *series {
 	return &series{
+		began:      time.Now(),
+		stableFor:  make(map[string]time.Duration),
 		firstAsked: make(map[ID]int),
 		lastAsked:  make(map[ID]int),
 		rerunsLeft: limits.MaxSuspectRuns,
@@ -97,16 +123,31 @@ func (s *series) admit(id ID, lookalikes []ID) (bool, error) {
 	if _, isKnown := s.firstAsked[id]; !isKnown {
 		s.firstAsked[id] = s.run
 	}
-	if s.isPlausibleLocked(id, lookalikes) {
-		return true, nil
+
+	// The same request under a new key is so likely to be a repeat that it always needs proof.
+	mayBeRepeat := slices.ContainsFunc(lookalikes, func(earlier ID) bool {
+		return s.mayReplaceLocked(id, earlier)
+	})
+	if !mayBeRepeat {
+		s.advanceTrialLocked(id)
+		if s.isPlausibleLocked(id) {
+			return true, nil
+		}
 	}
 
-	s.fruitlessRuns++
 	s.rerunsLeft--
-	if s.rerunsLeft <= 0 {
+	if s.rerunsLeft <= 0 || len(s.dropped) >= limits.MaxStableKeyCalls {
 		s.failLocked()
 	}
 	return false, s.err
+}
+
+// timeUntilRerun returns how long the handler's next run has to wait for a trial to end.
+func (s *series) timeUntilRerun() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	return time.Until(s.trial.end)
 }
 
 // recordMade notes that a call was made, or may have been.
@@ -122,17 +163,24 @@ func (s *series) recordMade(id ID) {
 	}
 
 	s.latest = id
+	s.trial = trial{}
 	s.lastAsked[id] = s.run
-	s.fruitlessRuns = 0
 	s.rerunsLeft += limits.SuspectRunsPerCall
 }
 
-// fail refuses all new calls, and returns the error that says why.
-func (s *series) fail() error {
+// failIfRandom is for a handler that has finished without using several of its calls. If it has
+// also abandoned a key before that call was made, failIfRandom refuses all new calls and returns
+// the error that says why.
+func (s *series) failIfRandom() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	s.failLocked()
+	for id := range s.firstAsked {
+		if !s.wasMadeLocked(id) {
+			s.failLocked()
+			break
+		}
+	}
 	return s.err
 }
 
@@ -147,37 +195,74 @@ func (s *series) reopen() (hadFailed bool) {
 	}
 
 	s.err = nil
-	s.fruitlessRuns = 0
 	s.rerunsLeft = limits.MaxSuspectRuns
 	return true
 }
 
 func (s *series) failLocked() {
-	suspects := slices.Concat(s.dropped, []ID{s.latest})
+	recent := s.dropped[max(len(s.dropped)-limits.MaxUnprovenCalls, 0):]
+	suspects := slices.Concat(recent, []ID{s.latest})
 	s.err = fmt.Errorf("%w; check with the provider for calls that were already made, including %q",
 		errChangingKey, suspects)
+
 	s.firstAsked = make(map[ID]int)
+	s.trial = trial{}
 }
 
-func (s *series) isPlausibleLocked(id ID, lookalikes []ID) bool {
-	// The same request under a new key is so likely to be a repeat that it always needs proof.
-	for _, earlier := range lookalikes {
-		if s.mayReplaceLocked(id, earlier) {
-			return false
-		}
+// advanceTrialLocked takes the next step of id's trial, unless id can do without one.
+func (s *series) advanceTrialLocked(id ID) {
+	if s.isPlausibleLocked(id) || s.trial.id != id {
+		s.trial = trial{id: id}
+		return
 	}
 
+	// A clock that has replaced three keys must tick within a third of the time that they took. So
+	// a handler whose calls are fast only has to wait for a moment.
+	if s.trial.end.IsZero() {
+		s.trial.length = min(time.Since(s.began)/2, limits.LongestKeyTrial)
+		s.trial.end = time.Now().Add(s.trial.length)
+		s.rerunsLeft -= s.trial.cost()
+		return
+	}
+
+	if !time.Now().Before(s.trial.end) {
+		s.stableFor[id.Name] = s.trial.length
+		s.rerunsLeft += s.trial.cost()
+		s.trial = trial{id: id}
+	}
+}
+
+// cost returns the number of reruns that the trial uses up unless the key passes.
+func (t trial) cost() int {
+	return int(t.length / limits.KeyTrialPerRun)
+}
+
+func (s *series) isPlausibleLocked(id ID) bool {
 	if !s.mayReplaceLocked(id, s.latest) {
 		return true
 	}
 
-	// The last call without proof is saved for a key that has appeared twice, which a counter or a
-	// random value doesn't. It also waits for other keys to appear, since it becomes their proof.
-	unprovenLeft := limits.MaxUnprovenCalls - len(s.dropped)
-	if unprovenLeft == 1 {
-		return s.firstAsked[id] < s.run && s.fruitlessRuns >= limits.RunsBeforeLastUnprovenCall
+	limit := limits.MaxUnprovenCalls
+	switch {
+	case s.firstAsked[id] == s.run:
+		// The last call is saved for a key that has appeared twice. If the calls come in random
+		// order, that call then becomes the proof for all the keys that appeared in the meantime.
+		limit--
+	case s.hasStableKeysLocked(id.Name):
+		limit = limits.MaxStableKeyCalls
 	}
-	return unprovenLeft > 1
+	return len(s.dropped) < limit
+}
+
+// hasStableKeysLocked reports whether a call with this name has passed a trial. A short trial has to
+// be repeated at full length if the calls go on, since a key that combines a moving row with the
+// time in seconds can pass it.
+func (s *series) hasStableKeysLocked(name string) bool {
+	length, hasPassed := s.stableFor[name]
+	if !hasPassed {
+		return false
+	}
+	return length == limits.LongestKeyTrial || time.Since(s.began)/2 < limits.LongestKeyTrial
 }
 
 // mayReplaceLocked reports whether the handler stopped asking for earlier before id appeared.

@@ -21,9 +21,6 @@ type unfinishedEvent struct {
 	// acked belongs to the latest delivery's message. It's closed if the event has been parked or
 	// dead-lettered.
 	acked <-chan struct{}
-
-	// hasHandlerFailed is set if that delivery ended with an ordinary error from the handler.
-	hasHandlerFailed bool
 }
 
 // join returns the series for a new delivery of an event.
@@ -48,16 +45,6 @@ func (u *unfinishedEvents) forget(key event.Key) {
 	delete(u.events, key)
 }
 
-func (u *unfinishedEvents) recordHandlerFailure(key event.Key) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-
-	if e, ok := u.events[key]; ok {
-		e.hasHandlerFailed = true
-		u.events[key] = e
-	}
-}
-
 func (e unfinishedEvent) nextSeries(isParkedRetry bool) *series {
 	if e.series == nil {
 		return newSeries()
@@ -66,11 +53,6 @@ func (e unfinishedEvent) nextSeries(isParkedRetry bool) *series {
 	isRedelivery := !isParkedRetry && !wait.IsClosed(e.acked)
 	if isRedelivery {
 		return e.series
-	}
-
-	// A later retry may have a new key on purpose, for example to charge a declined card again.
-	if e.hasHandlerFailed {
-		return newSeries()
 	}
 
 	// Only an operator retries a parked event whose key has failed it. A dead letter may come from a

@@ -22,7 +22,6 @@ func TestSeriesAreKeptPerEventUpToALimit(t *testing.T) {
 		require.NotSame(t, first, u.join(key(i), nil, false))
 	}
 	u.forget(key(1))
-	u.recordHandlerFailure(key(1))
 	require.NotContains(t, u.events, key(1))
 	require.Same(t, first, u.join(key(0), nil, false))
 

@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 )
 
@@ -13,6 +14,9 @@ func (d *delivery) attemptWithCall() attemptResult {
 	// If a call is left over from the previous attempt, its result has to be saved before the
 	// handler can run again.
 	if !d.calls.HasPending() {
+		if err := d.calls.WaitForRun(d.Ctx); err != nil {
+			return failed(fault.Database, err)
+		}
 		result = d.attempt()
 	}
 

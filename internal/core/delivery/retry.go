@@ -147,10 +147,6 @@ func (d *delivery) routeFailure(step retry.Step, kind fault.Kind, cause error) (
 		cause = fault.Permanent(cause)
 	}
 
-	if step.Fault == fault.Handler {
-		d.calls.EndFailed()
-	}
-
 	isFinal, err := d.isFinalFailure(step, kind, cause)
 	if err != nil {
 		return d.handleFailure(fault.Database, err)

@@ -211,9 +211,17 @@ const (
 	// handler's operation keys are stable. It bounds the damage that a changing key can do.
 	MaxUnprovenCalls = 3
 
-	// RunsBeforeLastUnprovenCall is how often the handler is rerun before the last of those calls.
-	// Even with thousands of calls in random order, it soon returns to one of this many keys.
-	RunsBeforeLastUnprovenCall = 100
+	// MaxStableKeyCalls replaces MaxUnprovenCalls for keys that stay the same while the handler is
+	// rerun. It ends a handler whose every call leads to a new key, such as a count of its calls.
+	MaxStableKeyCalls = 1000
+
+	// LongestKeyTrial is the longest wait to see whether an operation key stays the same. It's long
+	// enough for a clock that ticks in seconds.
+	LongestKeyTrial = 1100 * time.Millisecond
+
+	// KeyTrialPerRun is how much of that wait counts as one of MaxSuspectRuns if the key changes. A
+	// key from the clock then fails its event after about ten seconds.
+	KeyTrialPerRun = 10 * time.Millisecond
 
 	// MaxSuspectRuns is how often a handler can be rerun for that proof before its event fails.
 	MaxSuspectRuns = 1000
