@@ -116,6 +116,63 @@ func TestEarlyAckLosesNoParkedEvent(t *testing.T) {
 	})
 }
 
+func TestEventThatFailsAfterAnEarlyAckIsParked(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0))
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		in := s.start(func(msg *message.Message) error {
+			// A subscriber cancels the context of a message that's acked.
+			msg.Ack()
+			cancel()
+			return s.failing("a1", errBroken)(msg)
+		})
+		msg := message.NewMessage("a1", nil)
+		msg.SetContext(ctx)
+
+		in.ship.deliver(msg)
+		parked := s.awaitParked(parking.Stuck)[0]
+		s.isFixed.Store(true)
+		s.retry(parked)
+
+		s.awaitEffects("ship", "a1")
+	})
+}
+
+func TestEarlyAckKeepsTheErrorOfAnEventThatCannotBeParked(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0), parking.WithLimit(1, 1<<20))
+		failures := make(chan error, 1)
+		s.outer = append(s.outer, func(next message.HandlerFunc) message.HandlerFunc {
+			return func(msg *message.Message) ([]*message.Message, error) {
+				if _, err := next(msg); err != nil {
+					failures <- err
+				}
+				return nil, nil
+			}
+		})
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		in := s.start(func(msg *message.Message) error {
+			if msg.UUID == "b1" {
+				msg.Ack()
+				cancel()
+			}
+			return errBroken
+		})
+		in.ship.send("a1")
+		s.awaitParked(parking.Stuck)
+		msg := message.NewMessage("b1", nil)
+		msg.SetContext(ctx)
+
+		in.ship.deliver(msg)
+
+		require.ErrorIs(t, await.Receive(t, failures), errBroken)
+	})
+}
+
 func TestHandlerWithoutTheMiddlewareIsLoggedAndNotRepeated(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {

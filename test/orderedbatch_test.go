@@ -249,6 +249,7 @@ func TestSmallOrderedBatches(t *testing.T) {
 type ordering struct {
 	*batching
 	unfinished, postponed atomic.Int64
+	cancelsOnAck          bool
 }
 
 func newOrdered(t *testing.T) *ordering {
@@ -297,6 +298,9 @@ func (b *ordering) deliver(msg *message.Message, earlier, own turn) (isAcked boo
 	case <-earlier.finished:
 	}
 	msg.SetContext(context.WithValue(context.Background(), struct{ IdempotencyLine bool }{}, own))
+	if b.cancelsOnAck {
+		msg.SetContext(canceledByAck(msg.Context(), msg))
+	}
 	b.in <- msg
 	select {
 	case <-msg.Acked():

@@ -119,7 +119,12 @@ func WaitOrPostpone(ctx context.Context, err error) (isPostponed bool) {
 		return false
 	}
 
-	// p isn't nil here, because an event without a position is always first.
+	// p isn't nil here, because an event without a position is always first. An acked message can't
+	// go back to the subscriber.
+	if p.arrival.IsAcked() {
+		return false
+	}
+
 	p.keyQueue.Postpone()
 	p.arrival.Msg.Nack()
 	return true
@@ -180,6 +185,11 @@ func (p *position) inviteNext(msg *message.Message) {
 func (p *position) waitUntilFirst(ctx context.Context) bool {
 	if p.isFirst() {
 		return true
+	}
+
+	// An early ack cancels ctx, but doesn't ask for the message back.
+	if p.arrival.IsAcked() {
+		ctx = context.WithoutCancel(ctx)
 	}
 
 	p.yieldToOtherKeys(ctx)

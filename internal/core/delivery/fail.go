@@ -17,7 +17,7 @@ import (
 func (d *delivery) fail(kind fault.Kind, err error) error {
 	redeliveries, _ := d.runner.Redeliveries.RecordFailure(d.claim.Key, d.arrival.Msg)
 	if d.arrival.IsAcked() {
-		d.logLost(err)
+		d.logLost(err, watermill.LogFields{"hint": "a dead-letter queue still takes the event if you have one"})
 	} else {
 		d.logFailure(err, redeliveries)
 	}
@@ -43,6 +43,9 @@ func (d *delivery) fail(kind fault.Kind, err error) error {
 	}
 	if errors.Is(err, fault.ErrPermanent) && !d.caller.IsRunning() {
 		d.arrival.RememberPermanent(d.claim.EventID, err)
+	}
+	if d.isAckedEarly() {
+		d.arrival.RememberAcked(d.claim.EventID, err)
 	}
 
 	return err
@@ -99,8 +102,8 @@ func redeliveryHint(err error) string {
 }
 
 // logLost reports an unprocessed event that the broker won't redeliver.
-func (d *delivery) logLost(err error) {
+func (d *delivery) logLost(err error, fields watermill.LogFields) {
 	const line = "idempotency: event lost, because its message was acked before it was processed; " +
 		"remove middleware.InstantAck"
-	d.runner.Logger.Error(logs.RecordMistake(logs.LostByEarlyAck, line), err, d.Info().Fields())
+	d.runner.Logger.Error(logs.RecordMistake(logs.LostByEarlyAck, line), err, d.Info().Fields().Add(fields))
 }

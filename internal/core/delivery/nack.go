@@ -35,7 +35,7 @@ func (d *delivery) nack(err error) {
 
 	// Nack the broker's own message, since d.msg may be a copy. That fails if it's already acked.
 	if !d.arrival.Msg.Nack() {
-		d.logLost(err)
+		d.logLost(err, nil)
 	}
 }
 

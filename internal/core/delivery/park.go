@@ -29,11 +29,15 @@ func (d *delivery) park(kind fault.Kind, cause error) (shouldRetry bool, err err
 	}
 
 	parkErr = notParkedError(parkErr, cause)
-	shouldRetry = d.holdUnparked(parkErr, cause, d.result.Attempt)
-	if !shouldRetry {
-		d.nack(parkErr)
+	if d.holdUnparked(parkErr, cause, d.result.Attempt) {
+		return true, nil
 	}
-	return shouldRetry, nil
+	if d.isAckedEarly() {
+		return false, d.fail(kind, cause)
+	}
+
+	d.nack(parkErr)
+	return false, nil
 }
 
 // parkHalfDone parks an event whose handler committed the claim before it failed. A new attempt or

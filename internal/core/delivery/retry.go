@@ -25,7 +25,8 @@ func (d *delivery) handleFailure(kind fault.Kind, cause error) (shouldRetry bool
 	}
 
 	// Nothing is wrong with the event, but this delivery can't process it.
-	if errors.Is(cause, inbound.ErrLost) || errors.Is(cause, pause.ErrPaused) {
+	needsRedelivery := errors.Is(cause, inbound.ErrLost) || errors.Is(cause, pause.ErrPaused)
+	if needsRedelivery && !d.isAckedEarly() {
 		d.nack(cause)
 		return false, nil
 	}
@@ -80,6 +81,7 @@ func (d *delivery) situation() retry.Situation {
 	return retry.Situation{
 		IsContextDone:    d.Ctx.Err() != nil,
 		IsRecalled:       d.IsRecalled(),
+		IsAckedEarly:     d.isAckedEarly(),
 		IsNacked:         wait.IsClosed(d.msg.Nacked()) || d.arrival.IsNacked(),
 		IsNested:         d.caller.IsRunning(),
 		CanPark:          d.parker.CanPark(),
@@ -87,6 +89,12 @@ func (d *delivery) situation() retry.Situation {
 		HasUnsavedResult: d.unknownCommit != nil || d.held.doubt != nil || d.calls.HasUnsavedResult(),
 		SpentRetries:     d.runner.Redeliveries.SpentRetries(d.claim.Key),
 	}
+}
+
+// isAckedEarly reports whether an ack has made this delivery the event's last chance. A parked event
+// stays in its table despite an ack, and a nested handler leaves the event to its caller.
+func (d *delivery) isAckedEarly() bool {
+	return d.arrival.IsAcked() && !d.parker.IsRetry() && d.caller == nil
 }
 
 // reportWait reports what the message is waiting for, if the policy finds that worth logging.
@@ -151,7 +159,10 @@ func (d *delivery) routeFailure(step retry.Step, kind fault.Kind, cause error) (
 	if err != nil {
 		return d.handleFailure(fault.Database, err)
 	}
-	if isFinal {
+
+	// A shutdown leaves the callbacks to a redelivery, which an acked message doesn't get.
+	isTooLate := d.isAckedEarly() && wait.IsClosed(d.arrival.Closing)
+	if isFinal && !isTooLate {
 		return d.beginFinalFailure(cause), nil
 	}
 	attemptErr := cause

@@ -61,6 +61,8 @@ type Arrival struct {
 	halfDoneErr      error
 	permanentErr     error
 	permanentEventID string
+	ackedErr         error
+	ackedEventID     string
 
 	// callbacks is set for [Arrival.TakeCallbacks].
 	callbacks *Callbacks

@@ -14,6 +14,8 @@ import (
 // installedAttempt manages the contexts of one attempt when the middleware was added with Install.
 // If the broker recalls the message, by canceling its context, while the event is being claimed,
 // the attempt is canceled at once. If the handler has already started, it gets time to finish.
+//
+// An early ack cancels the context too. No redelivery follows, so the whole attempt gets that time.
 type installedAttempt struct {
 	deadlines    *Deadlines
 	subscriberID string
@@ -89,15 +91,18 @@ func (a *installedAttempt) end() {
 // cancelIfRecalled cancels the attempt if the broker already wants the message back. We can't leave
 // this to onRecall, because it runs in its own goroutine and a quick claim could overtake it.
 func (a *installedAttempt) cancelIfRecalled() {
-	if a.deadlines.Ctx.Err() != nil {
+	if a.deadlines.Ctx.Err() != nil && !a.deadlines.arrival.IsAcked() {
 		a.cancel()
 	}
 }
 
 // onRecall runs when the broker wants the message back.
 func (a *installedAttempt) onRecall() {
+	arrival := a.deadlines.arrival
+	mayFinish := a.hasHandlerStarted.Load() || arrival.IsAcked()
+
 	// A handler gets no extra time if another consumer already owns its message.
-	if a.hasHandlerStarted.Load() && !isRevoked(a.deadlines.arrival.Ctx) {
+	if mayFinish && !isRevoked(arrival.Ctx) {
 		a.waitForHandler()
 	}
 	a.cancel()
@@ -118,7 +123,7 @@ func (a *installedAttempt) waitForHandler() {
 		select {
 		case <-reportSlow:
 			isAckDeadline := !d.arrival.Pause.IsPaused() && !wait.IsClosed(d.arrival.Closing)
-			if isAckDeadline {
+			if isAckDeadline && !d.arrival.IsAcked() {
 				d.slow.SlowHandler(message.HandlerNameFromCtx(a.ctx), a.subscriberID)
 			}
 		case <-a.ctx.Done():

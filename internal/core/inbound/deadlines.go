@@ -88,7 +88,7 @@ func (d *Deadlines) AttemptContext(
 ) (claimCtx context.Context, startHandler func() context.Context, cancel func()) {
 	if !d.arrival.isInstalled() {
 		attempt := newDirectAttempt(d)
-		return d.Ctx, attempt.startHandler, attempt.end
+		return attempt.startClaim(), attempt.startHandler, attempt.end
 	}
 
 	attempt := newInstalledAttempt(d, subscriberID)

@@ -26,6 +26,9 @@ type directAttempt struct {
 
 	hasGracePeriod bool
 
+	// ctx is nil unless the claim and the handler share a context.
+	ctx context.Context //nolint:containedctx // It lasts as long as the attempt.
+
 	// cancel and stopWatching are nil unless the handler has been given its own context.
 	cancel       context.CancelFunc
 	stopWatching func() bool
@@ -41,14 +44,33 @@ func newDirectAttempt(d *Deadlines) *directAttempt {
 	}
 }
 
+// startClaim returns the claim's context. An early ack cancels the message's context, but no
+// redelivery follows, so the claim then gets a grace period too.
+func (a *directAttempt) startClaim() context.Context {
+	if a.hasGracePeriod && a.deadlines.arrival.IsAcked() {
+		a.ctx = a.ownContext()
+		return a.ctx
+	}
+	return a.deadlines.Ctx
+}
+
 // startHandler starts the handler's timeout and returns its context.
 func (a *directAttempt) startHandler() context.Context {
-	d := a.deadlines
-	needsOwnContext := a.hasTimeout || a.hasGracePeriod
-	if !needsOwnContext || d.IsRecalled() {
-		return d.Ctx
+	if a.ctx != nil {
+		return a.ctx
 	}
 
+	needsOwnContext := a.hasTimeout || a.hasGracePeriod
+	if !needsOwnContext || a.deadlines.IsRecalled() {
+		return a.deadlines.Ctx
+	}
+	return a.ownContext()
+}
+
+// ownContext starts the timeout, and returns a context that outlasts the message's by the grace
+// period.
+func (a *directAttempt) ownContext() context.Context {
+	d := a.deadlines
 	handlerCtx, cancel := a.detachedContext()
 	a.cancel = cancel
 

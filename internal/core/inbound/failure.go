@@ -23,11 +23,22 @@ func (a *Arrival) RememberPermanent(eventID string, err error) {
 	a.permanentEventID = eventID
 }
 
+// RememberAcked saves the error of an event that failed after an early ack, for
+// [Arrival.FinalError]. Most subscribers cancel an acked message's context. That would stop an outer
+// Retry if [Receive] didn't hide it, so the handler must not get extra attempts.
+func (a *Arrival) RememberAcked(eventID string, err error) {
+	a.ackedErr = err
+	a.ackedEventID = eventID
+}
+
 // FinalError returns the saved error to give an outer Retry that calls again, or nil if the event
-// may have another attempt. It only calls eventID if a permanent error has been saved.
+// may have another attempt. It only calls eventID if an event's error has been saved.
 func (a *Arrival) FinalError(eventID func() string) error {
 	if a.permanentErr != nil && eventID() == a.permanentEventID {
 		return a.permanentErr
+	}
+	if a.ackedErr != nil && a.Ctx.Err() != nil && eventID() == a.ackedEventID {
+		return a.ackedErr
 	}
 	return a.halfDoneErr
 }
@@ -107,9 +118,10 @@ func (a *Arrival) detachContext(msg *message.Message) {
 	ctx := msg.Context()
 
 	// Middleware such as Timeout cancels its context on the way out, before PoisonQueue publishes.
-	// With Install, any cancelable context must have come from such middleware.
+	// With Install, any cancelable context must have come from such middleware. Without it, the
+	// subscriber cancels the context after an early ack.
 	_, hasDeadline := ctx.Deadline()
-	mayBeCanceled := hasDeadline || (a.isInstalled() && ctx.Done() != nil)
+	mayBeCanceled := hasDeadline || (ctx.Done() != nil && (a.isInstalled() || a.IsAcked()))
 	if mayBeCanceled {
 		msg.SetContext(deadLetterContext{Context: context.WithoutCancel(ctx), original: ctx})
 	}

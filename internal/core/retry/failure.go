@@ -29,6 +29,9 @@ type Situation struct {
 	// IsRecalled reports whether the context is done because the broker wants the message back.
 	IsRecalled bool
 
+	// IsAckedEarly reports whether an ack has ruled out a redelivery.
+	IsAckedEarly bool
+
 	// IsNacked reports whether the message has already gone back to the broker.
 	IsNacked bool
 

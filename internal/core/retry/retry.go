@@ -148,6 +148,11 @@ func (p Policy) hasRetryLeft(history *History, err error, situation Situation) b
 
 // isFinalFailure reports whether the event has failed, as opposed to needing a redelivery.
 func isFinalFailure(kind fault.Kind, err error, situation Situation) bool {
+	// Whatever went wrong, only parking or a dead-letter queue can still save the event.
+	if situation.IsAckedEarly {
+		return true
+	}
+
 	// A nacked message will be redelivered anyway. That doesn't help if the handler has committed
 	// the claim, since the redelivery would be skipped as a duplicate.
 	if situation.IsNacked && !errors.Is(err, fault.ErrHalfDone) {
