@@ -254,8 +254,8 @@ func (s *series) isPlausibleLocked(id ID) bool {
 	return len(s.dropped) < limit
 }
 
-// hasStableKeysLocked reports whether a call with this name has passed a trial. A short trial has to
-// be repeated at full length if the calls go on, since a key that combines a moving row with the
+// hasStableKeysLocked reports whether a call with this name has passed a trial. A short trial has
+// to be repeated at full length if the calls go on, since a key that combines a moving row with the
 // time in seconds can pass it.
 func (s *series) hasStableKeysLocked(name string) bool {
 	length, hasPassed := s.stableFor[name]

@@ -91,8 +91,8 @@ func (d *delivery) situation() retry.Situation {
 	}
 }
 
-// isAckedEarly reports whether an ack has made this delivery the event's last chance. A parked event
-// stays in its table despite an ack, and a nested handler leaves the event to its caller.
+// isAckedEarly reports whether an ack has made this delivery the event's last chance. A parked
+// event stays in its table despite an ack, and a nested handler leaves the event to its caller.
 func (d *delivery) isAckedEarly() bool {
 	return d.arrival.IsAcked() && !d.parker.IsRetry() && d.caller == nil
 }

@@ -24,8 +24,8 @@ func (a *Arrival) RememberPermanent(eventID string, err error) {
 }
 
 // RememberAcked saves the error of an event that failed after an early ack, for
-// [Arrival.FinalError]. Most subscribers cancel an acked message's context. That would stop an outer
-// Retry if [Receive] didn't hide it, so the handler must not get extra attempts.
+// [Arrival.FinalError]. Most subscribers cancel an acked message's context. That would stop an
+// outer Retry if [Receive] didn't hide it, so the handler must not get extra attempts.
 func (a *Arrival) RememberAcked(eventID string, err error) {
 	a.ackedErr = err
 	a.ackedEventID = eventID
