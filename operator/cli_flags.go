@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"strings"
 )
 
 // cliFlags holds the values of the flags, which [helpText] describes.
@@ -79,7 +80,15 @@ func newFlagSet(flags *cliFlags) *flag.FlagSet {
 		return nil
 	})
 	set.Func("topic", "", setOnce(&flags.topic))
-	set.Func("save", "", setOnce(&flags.savePath))
+	set.Func("save", "", func(path string) error {
+		// A file with such a name is hardly ever what the user meant. "-" usually stands for standard
+		// output, and if a script's variable is unset, the next flag takes its place.
+		if strings.HasPrefix(path, "-") {
+			return errors.New("--save needs a file name, and can't write to standard output; " +
+				"if the name really starts with a dash, put ./ in front of it")
+		}
+		return setOnce(&flags.savePath)(path)
+	})
 	return set
 }
 
