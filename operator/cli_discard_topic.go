@@ -5,8 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"strings"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/components/delay"
+	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
@@ -97,14 +102,17 @@ func (d *topicDiscard) selectMessages(ctx context.Context, visit func(outboxes.M
 // overwrites one, which after an interrupted discard may hold the only copy of some messages.
 func (d *topicDiscard) selectAndSave(ctx context.Context, path string) error {
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) //nolint:gosec // The user names the file.
-	if err != nil {
+	if errors.Is(err, os.ErrExist) {
 		return fmt.Errorf("%w: %w; --save needs the path of a file that doesn't exist yet", errRefused, err)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w; --save needs a path in an existing folder that you can write to", errRefused, err)
 	}
 
 	buffer := bufio.NewWriter(file)
 	array := jsonArrayWriter{out: buffer}
 	err = d.selectMessages(ctx, func(msg outboxes.Message) error {
-		return array.write(entryJSON{Kind: "outbox", Outbox: d.withTable(msg)})
+		return array.write(entryJSON{Kind: "outbox", Outbox: d.withTable(withDelay(msg))})
 	})
 	if err == nil {
 		err = errors.Join(array.close(), buffer.Flush(), file.Sync())
@@ -114,6 +122,25 @@ func (d *topicDiscard) selectAndSave(ctx context.Context, path string) error {
 		return errors.Join(err, os.Remove(path))
 	}
 	return nil
+}
+
+// withDelay puts a delayed message's due time back into its metadata, where the outbox removed it.
+// Otherwise, the saved message would go out at once if someone published it again.
+func withDelay(msg outboxes.Message) outboxes.Message {
+	// If the outbox kept the delay, DelayOnError may need its original duration.
+	if msg.DueAt.IsZero() || msg.Metadata.Get(delay.DelayedUntilKey) != "" {
+		return msg
+	}
+
+	// The outbox stored the end of the second that the metadata named, and will do so again.
+	until := msg.DueAt.UTC().Truncate(time.Second).Add(-time.Second)
+
+	delayed := message.NewMessage(msg.UUID, nil)
+	maps.Copy(delayed.Metadata, msg.Metadata)
+	delay.Message(delayed, delay.Until(until))
+
+	msg.Metadata = delayed.Metadata
+	return msg
 }
 
 // withTable adds the name of the table that a message's number refers to.

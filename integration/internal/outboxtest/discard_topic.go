@@ -16,6 +16,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -46,6 +47,7 @@ func RunDiscardTopic(t *testing.T, drivers dbtest.Drivers) {
 	drivers = drivers.Only("pgx modernc MySQL-default").WithWAL()
 	drivers.Run(t, dbtest.Scenarios{
 		"SavesWhatItDeletes":     withTopics(testSavesWhatItDeletes),
+		"SavesDueTimes":          withTopics(testSavesDueTimes),
 		"FollowsMovedMessages":   withTopics(testFollowsMovedMessages),
 		"ChecksStamps":           withTopics(testChecksStamps),
 		"CanBeInterrupted":       withTopics(testCanBeInterrupted),
@@ -256,6 +258,63 @@ func testSavesWhatItDeletes(t *testing.T, s *topicService) {
 
 	require.ErrorIs(t, dbtest.ErrorOf(s.tryDiscard(t.Context(), "--save", path)), os.ErrExist)
 	require.Equal(t, saved, readSaved(t, path))
+}
+
+// No command reads the saved file, so this test publishes its messages again as a user would.
+func testSavesDueTimes(t *testing.T, s *topicService) {
+	// Unlike a bare Outbox, a Publisher removes the delay from the metadata that it stores.
+	publisher, err := outbox.NewPublisher(t.Context(), s.db, NewBroker(), outbox.WithDelays())
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, publisher.Shutdown()) })
+
+	publish := func(msg *message.Message) {
+		tx, err := s.db.BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		msg.SetContext(outbox.InTx(msg.Context(), tx))
+		require.NoError(t, publisher.Publish(goneTopic, msg))
+		require.NoError(t, tx.Commit())
+	}
+	discard := func() []outboxes.Message {
+		path := filepath.Join(t.TempDir(), "copy.json")
+		s.discard(t, 4, "--save", path)
+		return readSaved(t, path)
+	}
+
+	publish(message.NewMessage("not delayed", nil))
+	byMetadata := message.NewMessage("by its metadata", nil)
+	delay.Message(byMetadata, delay.For(century))
+	publish(byMetadata)
+	publish(message.NewMessageWithContext(delay.WithContext(t.Context(), delay.For(century)), "by its context", nil))
+	deadLetter := message.NewMessage("dead letter", nil)
+	deadLetter.Metadata.Set(middleware.PoisonedHandlerKey, "remind")
+	delay.Message(deadLetter, delay.For(century))
+	publish(deadLetter)
+
+	saved := discard()
+	for _, entry := range saved {
+		msg := message.NewMessage(entry.UUID, entry.Payload)
+		msg.Metadata = entry.Metadata
+		publish(msg)
+	}
+
+	s.requireRows(t, 1, 3, 4)
+	require.Equal(t, deadLetter.Metadata, saved[2].Metadata)
+	require.NotContains(t, saved[3].Metadata, delay.DelayedUntilKey)
+	for _, entry := range saved[:2] {
+		until, err := time.Parse(time.RFC3339, entry.Metadata.Get(delay.DelayedUntilKey))
+		require.NoError(t, err)
+		require.Equal(t, time.Second, entry.DueAt.Sub(until).Truncate(time.Second))
+
+		// Watermill's delay.NewPublisher overwrites a delay that has no duration.
+		require.NotEmpty(t, entry.Metadata.Get(delay.DelayedForKey))
+	}
+
+	// The other databases shift each due time by their distance from the simulated clock.
+	if s.driver.Is("SQLite") {
+		for i, entry := range discard() {
+			require.Equal(t, saved[i].DueAt, entry.DueAt)
+		}
+	}
 }
 
 // One message moves between the counts of the two tables, and one just before its batch is deleted.
@@ -532,7 +591,8 @@ func testRefusesMistakes(t *testing.T, s *topicService) {
 		"DISCARD --yes --topic labels --token a.b.c":             "--token needs --yes, and only works with",
 		"DISCARD --yes --topic labels --since today":             "--since",
 		"DISCARD --yes --topic labels --save FILE --no-payloads": "can't be combined",
-		"DISCARD --yes --topic labels --save FILE/in/no/folder":  "a file that doesn't exist yet",
+		"DISCARD --yes --topic labels --save FILE/in/no/folder":  "an existing folder",
+		"DISCARD --yes --topic labels --save /dev/null":          "a file that doesn't exist yet",
 		"DISCARD --yes --topic label --save FILE":                "no messages for the topic",
 		"DISCARD_delayed --yes --topic labels":                   "no outbox named",
 	} {
