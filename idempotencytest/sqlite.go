@@ -49,14 +49,20 @@ func (s *sqlite) startProxy(rec *recorder) (endpoint, error) {
 		}
 	}
 
-	instance := proxy.addInstance(s.currentPath, rec, errSQLiteBusy, errSQLiteIO)
+	instance := proxy.addInstance(s.escapedPath(), rec, errSQLiteBusy, errSQLiteIO)
 	s.instances = append(s.instances, instance)
 
 	return endpoint{
-		dsn:        "file:" + s.currentPath,
+		dsn:        "file:" + s.escapedPath(),
 		driverName: proxyDriverPrefix + s.driverName,
 		close:      instance.close,
 	}, nil
+}
+
+// escapedPath returns the current path as a "file:" URI needs it. The directory is named after the
+// test, and package testing adds "#01" to a repeated name.
+func (s *sqlite) escapedPath() string {
+	return strings.NewReplacer("%", "%25", "#", "%23", "?", "%3F").Replace(s.currentPath)
 }
 
 // splitSQLiteDSN is the [splitDSNFunc] for SQLite, where the file's path identifies the instance.
@@ -150,7 +156,7 @@ func (s *sqlite) read() (snapshot, error) {
 
 // connect opens the current file without going through the proxy.
 func (s *sqlite) connect() (*sql.DB, error) {
-	db, err := sql.Open(s.driverName, "file:"+s.currentPath)
+	db, err := sql.Open(s.driverName, "file:"+s.escapedPath())
 	if err != nil {
 		return nil, err
 	}

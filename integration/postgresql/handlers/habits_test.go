@@ -43,6 +43,24 @@ func TestHabitsOnSQLite(t *testing.T) {
 	handlertest.Habits(t, "sqlite", handlertest.OnSQL("", "?_pragma=journal_mode(WAL)&_pragma=busy_timeout(5000)", sqlstore.SQLite()))
 }
 
+// The database's folder is named after the test, and its path ends up in a URI.
+func TestSQLiteWorksUnderAnyTestName(t *testing.T) {
+	t.Parallel()
+	t.Run("#1 is 10%25 off", func(t *testing.T) {
+		t.Parallel()
+		handlertest.Log(t, "sqlite", onSQLite(func(s *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
+			var file string
+			require.NoError(s, db.QueryRowContext(s.Context(), "select file from pragma_database_list").Scan(&file))
+			require.Contains(s, file, "#1_is_10%25_off")
+
+			return func(ctx context.Context, tx *sql.Tx, _ *message.Message) error {
+				_, err := tx.ExecContext(ctx, "insert into label (order_id) values ('O-104')")
+				return err
+			}
+		}), handlertest.OrderPlaced("O-104"))
+	})
+}
+
 // The goroutine is the handler's only work. The service closes store.DB(), so a statement after its end would show nowhere.
 func TestSlowGoroutineIsFound(t *testing.T) {
 	t.Parallel()
