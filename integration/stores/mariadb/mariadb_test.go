@@ -39,6 +39,7 @@ func TestMySQLThatMayLoseCommits(t *testing.T) {
 
 		require.ErrorIs(t, err, idempotency.ErrSetup)
 		require.ErrorContains(t, err, `run "set global `+setting)
+		require.ErrorContains(t, err, "the same setting in the server's configuration")
 		_, err = db.ExecContext(t.Context(), "set global "+setting)
 		require.NoError(t, err)
 	}

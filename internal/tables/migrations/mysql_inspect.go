@@ -123,6 +123,9 @@ func readMySQLState(ctx context.Context, db *sql.DB, schemaPrefix string) (mySQL
 // checkSettings returns an error for the first setting that would keep claims from being committed
 // durably.
 func (s mySQLState) checkSettings(schemaPrefix string) error {
+	// MariaDB has no "set persist", so only the configuration works on every server.
+	const keepAfterRestart = "and put the same setting in the server's configuration, or a database restart will undo it"
+
 	if tables.IsOn(s.readOnly) {
 		return errReadOnly
 	}
@@ -138,11 +141,11 @@ func (s mySQLState) checkSettings(schemaPrefix string) error {
 	}
 	if s.flushLogAtCommit == writeLogEverySecond || s.flushLogAtCommit == syncLogEverySecond {
 		return fmt.Errorf("%w: the redo log isn't flushed on every commit, so a database crash could lose commits; "+
-			`run "set global innodb_flush_log_at_trx_commit = 1"`, idempotency.ErrSetup)
+			`run "set global innodb_flush_log_at_trx_commit = 1", `+keepAfterRestart, idempotency.ErrSetup)
 	}
 	if s.isBinlogUnsynced {
 		return fmt.Errorf("%w: the binary log isn't synced on every commit, so a database crash could lose commits; "+
-			`run "set global sync_binlog = 1"`,
+			`run "set global sync_binlog = 1", `+keepAfterRestart,
 			idempotency.ErrSetup)
 	}
 	return nil
