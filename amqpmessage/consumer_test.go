@@ -1,13 +1,16 @@
 package amqpmessage_test
 
 import (
+	"errors"
 	"fmt"
 	"go/version"
 	"net"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
 	"github.com/ThreeDotsLabs/watermill/message"
 	amqp091 "github.com/rabbitmq/amqp091-go"
@@ -218,7 +221,7 @@ func TestConsumerTimeoutsKeepMessagesInOrder(t *testing.T) {
 		q.send(q.name, amqp091.Publishing{MessageId: uuid})
 	}
 	if q.forgivesNacks() {
-		s.awaitLog("raise x-consumer-timeout")
+		s.awaitLog("if it was a timeout, raise it")
 	}
 	held.Nack()
 
@@ -231,6 +234,27 @@ func TestConsumerTimeoutsKeepMessagesInOrder(t *testing.T) {
 			require.Equal(t, sent[len(seen)], uuid)
 			seen[uuid] = true
 		}
+	}
+}
+
+func TestIgnoredConsumerTimeoutIsLogged(t *testing.T) {
+	t.Parallel()
+	for _, isOnQueue := range []bool{false, true} {
+		arguments := amqp091.Table{"x-queue-type": "quorum"}
+		if isOnQueue {
+			arguments["x-consumer-timeout"] = 86_400_000
+		}
+		q := newQueue(t, arguments)
+		q.config.Consume.Arguments = amqp091.Table{"x-consumer-timeout": 86_400_000}
+		var log logText
+		subscriber, err := amqpmessage.ParallelByKey(q.config, 1, keyOf, watermill.NewSlogLogger(log.logger()))
+		require.NoError(t, err)
+
+		_, err = subscriber.Subscribe(t.Context(), q.name)
+
+		require.NoError(t, errors.Join(err, subscriber.Close()))
+		isIgnored := !isOnQueue && !q.forgivesNacks() // Both changed in RabbitMQ 4.3.
+		require.Equal(t, isIgnored, strings.Contains(log.String(), "ignores x-consumer-timeout"), log.String())
 	}
 }
 

@@ -43,8 +43,8 @@ func (c *consumer) interruptionCause() error {
 
 	return errors.New("RabbitMQ canceled the consumer; " +
 		"check whether the queue was deleted or the consumer timeout expired; " +
-		"if it was a timeout, raise x-consumer-timeout in Consume.Arguments, " +
-		"since timeouts can let a standby consumer process messages out of order")
+		"if it was a timeout, raise it, since timeouts can let a standby consumer process messages out of order " +
+		"(see docs/reference/subscribers.md#consumer-timeout)")
 }
 
 // shouldRequeueByNack reports whether nacking the messages is better than just closing the channel.

@@ -26,16 +26,21 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	config := amqp.NewDurableQueueConfig(os.Getenv("IDEMPOTENCY_AMQP_URL"))
 	config.Queue.Arguments = amqp091.Table{
 		"x-queue-type":              "quorum",
-		"x-single-active-consumer":  true, // keeps the order while old and new instances overlap
+		"x-single-active-consumer":  true,       // keeps the order while old and new instances overlap
+		"x-consumer-timeout":        86_400_000, // one day, since a timeout can reorder messages
 		"x-dead-letter-exchange":    "",
 		"x-dead-letter-routing-key": topic + ".dead",
 	}
 
-	// A consumer timeout can reorder messages, so raise it to one day.
-	config.Consume.Arguments = amqp091.Table{"x-consumer-timeout": 86_400_000}
-
 	// Watermill's default marshaler fails on messages that a quorum queue has redelivered.
 	config.Marshaler = amqpmessage.Marshaler{}
+
+	// Declare both queues up front, since publishing to a missing queue fails.
+	deadLetterErr := declareQueue(forDeadLetters(config), topic+".dead")
+	topicErr := declareOrReuseQueue(&config, topic)
+	if err := errors.Join(deadLetterErr, topicErr); err != nil {
+		return nil, nil, err
+	}
 
 	publisher, err := amqpmessage.NewPublisher(config)
 	if err != nil {
@@ -43,13 +48,6 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	}
 	subscriber, err := amqpmessage.ParallelByKey(config, concurrency, orderID, logger)
 	if err != nil {
-		return nil, nil, err
-	}
-
-	// Declare both queues up front, since publishing to a missing queue fails.
-	deadLetterErr := declareQueue(forDeadLetters(config), topic+".dead")
-	topicErr := subscriber.SubscribeInitialize(topic)
-	if err := errors.Join(deadLetterErr, topicErr); err != nil {
 		return nil, nil, err
 	}
 	return publisher, subscriber, nil
@@ -66,6 +64,20 @@ func forDeadLetters(config amqp.Config) amqp.Config {
 	// Use a high limit rather than -1 (unlimited), which RabbitMQ 3 treats as 0.
 	config.Queue.Arguments = amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 1_000_000_000}
 	return config
+}
+
+// declareOrReuseQueue declares the topic's queue. If RabbitMQ refuses because the queue exists
+// without x-consumer-timeout, it moves that argument to the consumer's settings in config.
+func declareOrReuseQueue(config *amqp.Config, topic string) error {
+	err := declareQueue(*config, topic)
+	var refusal *amqp091.Error
+	if !errors.As(err, &refusal) || refusal.Code != amqp091.PreconditionFailed {
+		return err
+	}
+
+	config.Consume.Arguments = amqp091.Table{"x-consumer-timeout": config.Queue.Arguments["x-consumer-timeout"]}
+	delete(config.Queue.Arguments, "x-consumer-timeout")
+	return declareQueue(*config, topic)
 }
 
 func declareQueue(config amqp.Config, topic string) error {

@@ -14,6 +14,11 @@ func TestRabbitMQ(t *testing.T) {
 	brokertest.DeleteQueues(t, topic, topic+".dead")
 }
 
+func TestStartsOnNewAndExistingQueues(t *testing.T) {
+	t.Parallel()
+	brokertest.CheckConsumerTimeout(t, connect)
+}
+
 func TestRollingDeploymentKeepsTheOrder(t *testing.T) {
 	t.Parallel()
 	topic := brokertest.Deploy(t, servers.RabbitMQ, connect)

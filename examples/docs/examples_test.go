@@ -31,7 +31,7 @@ func TestGuidesDeclareTheQueueOfTheExample(t *testing.T) {
 	table := regexp.MustCompile(`(?s)amqp091\.Table\{.*?\}`)
 	arguments := func(code string) []string {
 		code = strings.ReplaceAll(code, "\n//", "\n")
-		return strings.Fields(strings.ReplaceAll(strings.Join(table.FindAllString(code, 3), " "), `topic + ".dead"`, `"orders.dead"`))
+		return strings.Fields(strings.ReplaceAll(strings.Join(table.FindAllString(code, 2), " "), `topic + ".dead"`, `"orders.dead"`))
 	}
 	example, err := os.ReadFile(filepath.Join(root, "examples/amqp/main.go"))
 	require.NoError(t, err)

@@ -24,7 +24,6 @@ func TestRabbitMQLosesNoEventInACrash(t *testing.T) {
 	s := brokertest.NewService(t, 2)
 	publisher, subscriber, err := connectRabbitMQ(url, topic, s.Logger)
 	require.NoError(t, err)
-	require.NoError(t, subscriber.(message.SubscribeInitializer).SubscribeInitialize(topic))
 	require.NoError(t, publisher.Publish(topic, message.NewMessage("1", []byte("O-1"))))
 	crashUntilDeadLetter(t, topic, topic+".dead")
 	require.NoError(t, publisher.Publish(topic, message.NewMessage("2", []byte("O-2"))))
@@ -45,16 +44,28 @@ func TestRabbitMQLosesNoEventInACrash(t *testing.T) {
 	require.Equal(t, []string{"O-2", "O-1"}, s.Await("label", 2))
 }
 
+func TestRabbitMQStartsOnNewAndExistingQueues(t *testing.T) {
+	t.Parallel()
+	url := servers.Address(t, servers.RabbitMQ)
+	brokertest.CheckConsumerTimeout(t, func(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
+		return connectRabbitMQ(url, topic, logger)
+	})
+}
+
 func TestRabbitMQHandlersHaveTheirOwnEventsAndDeadLetters(t *testing.T) {
 	t.Parallel()
 	url, id := servers.Address(t, servers.RabbitMQ), watermill.NewShortUUID()
 	topic, label, mail := "orders-"+id, "label-"+id, "mail-"+id
 	s := brokertest.NewService(t, 3)
+	withoutTimeout := configFor(url, mail)
+	delete(withoutTimeout.Queue.Arguments, "x-consumer-timeout")
+	require.NoError(t, declareQueue(withoutTimeout, topic), "one of the two queues exists already")
 	for _, handler := range []string{label, mail} {
 		t.Cleanup(func() { brokertest.DeleteQueues(t, topic+"_"+handler, handler+".dead_"+handler) })
-		subscriber, err := amqp.NewSubscriber(configFor(url, handler), s.Logger)
+		config, err := declareQueues(url, topic, handler)
 		require.NoError(t, err)
-		require.NoError(t, declareQueues(url, topic, handler))
+		subscriber, err := amqp.NewSubscriber(config, s.Logger)
+		require.NoError(t, err)
 		s.Handle(handler, topic, subscriber)
 	}
 	publisher, err := amqpmessage.NewPublisher(configFor(url, ""))

@@ -1,11 +1,14 @@
 package brokertest
 
 import (
+	"errors"
 	"testing"
 
+	"github.com/ThreeDotsLabs/watermill"
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/examples/shipping"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
@@ -41,6 +44,41 @@ func WithChannel(t *testing.T, use func(*amqp091.Channel)) {
 	channel, err := conn.Channel()
 	require.NoError(t, err)
 	use(channel)
+}
+
+// CheckConsumerTimeout checks that connect creates its queue with a consumer timeout, and that it
+// can subscribe to an existing queue with or without one. Only RabbitMQ 4.3 and later compare that
+// argument when a queue is declared again.
+func CheckConsumerTimeout(t *testing.T, connect shipping.Connect) {
+	t.Helper()
+	topic := "orders-" + watermill.NewShortUUID()
+	t.Cleanup(func() { DeleteQueues(t, topic, topic+".dead") })
+	arguments := amqp091.Table{
+		"x-queue-type":              "quorum",
+		"x-single-active-consumer":  true,
+		"x-consumer-timeout":        86_400_000,
+		"x-dead-letter-exchange":    "",
+		"x-dead-letter-routing-key": topic + ".dead",
+	}
+	declare := func(channel *amqp091.Channel) {
+		_, err := channel.QueueDeclare(topic, true, false, false, false, arguments)
+		require.NoError(t, err)
+	}
+	subscribe := func() {
+		publisher, subscriber, err := connect(topic, watermill.NopLogger{})
+		require.NoError(t, err)
+		_, err = subscriber.Subscribe(t.Context(), topic)
+		require.NoError(t, errors.Join(err, subscriber.Close(), publisher.Close()))
+	}
+
+	subscribe()
+	WithChannel(t, declare)
+	subscribe()
+
+	DeleteQueues(t, topic)
+	delete(arguments, "x-consumer-timeout")
+	WithChannel(t, declare)
+	subscribe()
 }
 
 // CheckKeepsDeadLetters puts a message into an empty queue, and looks at it more often than RabbitMQ's default limit allows.
