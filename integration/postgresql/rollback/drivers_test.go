@@ -51,12 +51,15 @@ func TestCopyFromThatPgxAbortsFailsTheAttempt(t *testing.T) {
 		func(int) ([]any, error) { return []any{"not a number"}, nil },
 	} {
 		for _, subscriberID := range []string{withoutOption, readCommitted} {
+			runs := 0
 			err := s.deliver(t, subscriberID, func(ctx context.Context) {
+				runs++
 				_ = s.db.exec(ctx, s.insert("1"))
 				_, _ = s.db.pgx.CopyFrom(ctx, pgx.Identifier{s.schema, "item"}, []string{"id"}, pgx.CopyFromSlice(1, next))
 			})
 
 			require.ErrorContains(t, err, "57014")
+			require.Equal(t, 1, runs, "the failure was taken for a timeout")
 			require.Empty(t, s.takeRows(t))
 		}
 	}

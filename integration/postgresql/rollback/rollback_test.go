@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"sync/atomic"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -72,6 +73,37 @@ func TestSwallowedExpiredDeadlineIsRetried(t *testing.T) {
 		ctx, cancel := context.WithTimeout(ctx, 0)
 		defer cancel()
 		return s.db.exec(ctx, s.insert("2"))
+	})
+}
+
+// expiringContext can time out without closing its Done channel. That stands for the moment before
+// database/sql's goroutine rolls back a transaction whose context has ended.
+type expiringContext struct {
+	context.Context //nolint:containedctx // It is a context.
+
+	isExpired atomic.Bool
+}
+
+func (c *expiringContext) Err() error {
+	if c.isExpired.Load() {
+		return context.DeadlineExceeded
+	}
+	return c.Context.Err()
+}
+
+func TestSwallowedTimeoutOfOwnTransactionIsRetried(t *testing.T) {
+	t.Parallel()
+	s := open(t, "stdlib")
+
+	s.requireRetryAfter(t, func(ctx context.Context) error {
+		limited := &expiringContext{Context: context.WithoutCancel(ctx)}
+		tx, err := s.db.sql.BeginTx(limited, nil)
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = tx.Rollback() })
+		require.NoError(t, dbtest.ErrorOf(tx.ExecContext(limited, s.insert("2"))))
+
+		limited.isExpired.Store(true)
+		return limited.Err()
 	})
 }
 

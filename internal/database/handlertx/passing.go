@@ -67,6 +67,14 @@ func (e *EventTx) notePassingFaultLocked(err error) {
 	}
 }
 
+// noteEndedSavepointLocked is called before s is rolled back because its context has ended. Only a
+// timeout is a fault, since a handler may cancel a transaction in order to roll it back.
+func (e *EventTx) noteEndedSavepointLocked(s *Savepoint) {
+	if err := s.ctx.Err(); errors.Is(err, context.DeadlineExceeded) {
+		e.notePassingFaultLocked(err)
+	}
+}
+
 // hasEndSpread reports whether the end of the handler's context has reached a derived context.
 func (p *passingFaults) hasEndSpread() bool {
 	return p.end != nil && p.end.HasSpread()

@@ -270,6 +270,7 @@ func (e *EventTx) undoCanceledSavepointsLocked(ctx context.Context) {
 		}
 		if s.ctx.Err() != nil {
 			e.noteCanceledLocked(s.ctx) //nolint:contextcheck // The savepoint's context is the canceled one.
+			e.noteEndedSavepointLocked(s)
 
 			// undoLocked has already stored any error in e.fatalErr.
 			_ = s.undoLocked(context.WithoutCancel(ctx))
