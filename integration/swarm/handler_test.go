@@ -94,7 +94,7 @@ func (in *instance) work(ctx context.Context, e *event, row effect) (err error) 
 			return err
 		}
 	}
-	if err := in.write(ctx, insertEffect(row)); err != nil {
+	if err := in.write(ctx, insertEffect(row)); err != nil && !in.swallowsPassingFaults(e) {
 		return err
 	}
 	if err := in.swallowRejection(ctx, e); err != nil {
@@ -147,6 +147,12 @@ func (in *instance) swallowRejection(ctx context.Context, e *event) error {
 	}
 	in.use(statementRollback)
 	return nil
+}
+
+// swallowsPassingFaults reports whether the handler relies on WithStatementRollback to fail an attempt whose write was lost. With
+// database/sql, the option can't see a timeout that the handler has set itself.
+func (in *instance) swallowsPassingFaults(e *event) bool {
+	return in.has(statementRollback) && in.setup[timeout] != "inside" && dice(in.seed, "passing fault", e.id).IntN(2) == 0
 }
 
 // goesOnAfter reports whether the handler goes on after a call of the library.
