@@ -56,8 +56,8 @@ type run struct {
 	hasEnded atomic.Bool
 }
 
-// setMessages gives each run its messages from those that a poll has loaded, and reports whether all
-// of them were there. The stamps rule out any newer message that reuses an offset.
+// setMessages gives each run its messages from those that a poll has loaded, and reports whether
+// all of them were there. The stamps rule out any newer message that reuses an offset.
 func setMessages(runs []*run, loaded []storedMessage) bool {
 	byID := make(map[rowID]storedMessage, len(loaded))
 	for _, stored := range loaded {

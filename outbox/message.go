@@ -18,8 +18,8 @@ import (
 )
 
 // rowID identifies a message in the table. The offset alone isn't enough, because offsets repeat if
-// the table is truncated, or its sequence falls behind in a failover. The stamp is computed from the
-// row's columns and tells such messages apart. See [outboxes.PostgreSQLStamp].
+// the table is truncated, or its sequence falls behind in a failover. The stamp is computed from
+// the row's columns and tells such messages apart. See [outboxes.PostgreSQLStamp].
 type rowID struct {
 	offset int64
 	stamp  int64
@@ -112,8 +112,8 @@ func decodeMessage(stored storedMessage) (topic string, msg *message.Message, er
 	return envelope.Topic, msg, nil
 }
 
-// entriesWithin returns as many leading entries as fit within both limits. The first entry is exempt
-// from maxBytes, or an oversized message would never be forwarded.
+// entriesWithin returns as many leading entries as fit within both limits. The first entry is
+// exempt from maxBytes, or an oversized message would never be forwarded.
 func entriesWithin(entries []entry, maxMessages, maxBytes int) []entry {
 	totalBytes := 0
 	for i, e := range entries {

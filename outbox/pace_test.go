@@ -122,9 +122,9 @@ func TestCommitsAreForwardedAtOnceUntilTrafficIsHeavy(t *testing.T) {
 	})
 }
 
-// keepBusy stores a message just after each pass, until the forwarder has used up its burst. No commit
-// wakes the forwarder, as with InTx or a producer in another process. The forwarder is then waiting
-// for its next pass.
+// keepBusy stores a message just after each pass, until the forwarder has used up its burst. No
+// commit wakes the forwarder, as with InTx or a producer in another process. The forwarder is then
+// waiting for its next pass.
 func (s *service) keepBusy(t *testing.T, broker *broker) {
 	t.Helper()
 	pass(0)

@@ -16,7 +16,8 @@ type rowSet struct {
 }
 
 // rowTag identifies a row within its group, by the last bits of its stamp and of its offset. Rows
-// with different offsets are never confused, and those with the same offset once in 67 million times.
+// with different offsets are never confused, and two with the same offset have one chance in 67
+// million of that.
 type rowTag uint32
 
 func (s *rowSet) has(id rowID) bool {

@@ -15,8 +15,8 @@ import (
 const slowPublishThreshold = time.Second
 
 // sequentialForwarder publishes messages one at a time, in order. It leases a batch, publishes it
-// and deletes it, which releases the lease. If the next pass is due by then, one transaction deletes
-// the batch and leases another.
+// and deletes it, which releases the lease. If the next pass is due by then, one transaction
+// deletes the batch and leases another.
 //
 // An instance with a broken or slow broker connection would hold up the whole outbox each time it
 // won the lease. It therefore polls less often, and stands by for as long as other instances are

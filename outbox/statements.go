@@ -81,9 +81,9 @@ func joinRowIDs(ids []rowID) (offsetList, stampList string) {
 	return joinInts(offsets), joinInts(stamps)
 }
 
-// joinRowIDPairs returns the offset and stamp of each ID as a list such as "(1,70),(2,70)". Messages
-// that are stored together can share a stamp, so two separate lists could also match a new message
-// that reuses an offset.
+// joinRowIDPairs returns the offset and stamp of each ID as a list such as "(1,70),(2,70)".
+// Messages that are stored together can share a stamp, so two separate lists could also match a new
+// message that reuses an offset.
 func joinRowIDPairs(ids []rowID) string {
 	pairs := make([]string, len(ids))
 	for i, id := range ids {

@@ -75,8 +75,8 @@ func testEmptyPassLeavesTheLeaseFree(key outbox.Option) func(t *testing.T, d dbt
 	}
 }
 
-// A crash between two passes must neither repeat a message nor make other instances wait. The traffic
-// lasts long enough for the forwarder to start pausing between passes.
+// A crash between two passes must neither repeat a message nor make other instances wait. The
+// traffic lasts long enough for the forwarder to start pausing between passes.
 func testHoldsNothingBetweenPasses(key outbox.Option) func(t *testing.T, d dbtest.Driver) {
 	return func(t *testing.T, d dbtest.Driver) {
 		d.Simulate(t, func(t *testing.T) {
