@@ -160,7 +160,7 @@ func testHandlersValuesCanBeRead(t *testing.T, d dbtest.Driver) {
 	s.start(t, s.broker, func(msg *message.Message) error {
 		oldCtx := msg.Context()
 		callback := func(ctx context.Context, _ error) error {
-			if oldCtx.Err() == nil {
+			if oldCtx.Err() == nil || context.Cause(oldCtx) == nil {
 				return errors.New("the handler's context should have ended")
 			}
 			return s.write(ctx, message.HandlerNameFromCtx(context.WithoutCancel(oldCtx)))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -24,7 +25,11 @@ const (
 // RunPassingFaults checks that a handler with WithStatementRollback never commits half an event
 // after it has swallowed an error that another attempt might not get.
 func RunPassingFaults(t *testing.T, drivers dbtest.Drivers) {
-	drivers.Run(t, dbtest.Scenarios{"EndedContext": testEndedContext})
+	drivers.Run(t, dbtest.Scenarios{
+		"EndedContext":        testEndedContext,
+		"InnerTimeout":        testInnerTimeout,
+		"DetachedTransaction": testDetachedTransaction,
+	})
 	drivers.Only("MySQL").Run(t, dbtest.Scenarios{
 		"LockTimeout": testSwallowedLockTimeout,
 		"ServerLimit": testSwallowedServerLimit,
@@ -120,7 +125,18 @@ var finishingHandlers = map[string]slowHandler{
 		callAPI(ctx)
 		write(context.WithoutCancel(ctx))
 	},
-	"detached with a new timeout": func(ctx context.Context, write, callAPI func(context.Context)) {
+	"detached with a new timeout before the call": func(ctx context.Context, write, callAPI func(context.Context)) {
+		for range 2 {
+			detached, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+			write(detached)
+			cancel()
+		}
+
+		limited, cancel := context.WithTimeout(ctx, time.Hour)
+		defer cancel()
+		callAPI(limited)
+	},
+	"detached with a new timeout after the call": func(ctx context.Context, write, callAPI func(context.Context)) {
 		limited, cancel := context.WithTimeout(ctx, time.Hour)
 		defer cancel()
 		write(limited)
@@ -181,6 +197,59 @@ func testEndedContext(t *testing.T, d dbtest.Driver) {
 				require.Equal(t, 1, db.takeLabels(t))
 			}
 		}
+	})
+}
+
+// Without Install, a Timeout that's added after the middleware runs inside the transaction.
+func testInnerTimeout(t *testing.T, d dbtest.Driver) {
+	d.Simulate(t, func(t *testing.T) {
+		db := openWithStatementRollback(t, d)
+		idem, err := idempotency.New(db.store, idempotency.WithSubscriberID(withOption), idempotency.WithLogger(watermill.NopLogger{}))
+		require.NoError(t, err)
+
+		for wantRuns, handler := range map[int]slowHandler{
+			1: finishingHandlers["detached after the call"],
+			2: interruptedHandlers["second write is refused"],
+		} {
+			runs := 0
+			write := func(ctx context.Context) { _ = db.write(ctx) }
+			callAPI := func(ctx context.Context) {
+				if runs == 1 {
+					<-ctx.Done()
+				}
+			}
+			handle := idem.Middleware(middleware.Timeout(time.Second)(func(msg *message.Message) ([]*message.Message, error) {
+				runs++
+				handler(msg.Context(), write, callAPI)
+				return nil, nil
+			}))
+
+			require.NoError(t, dbtest.ErrorOf(handle(message.NewMessage(watermill.NewUUID(), nil))))
+
+			require.Equal(t, wantRuns, runs)
+			require.Equal(t, 2, db.takeLabels(t))
+		}
+	})
+}
+
+// Only the transaction's own context shows that these statements are detached.
+func testDetachedTransaction(t *testing.T, d dbtest.Driver) {
+	d.Simulate(t, func(t *testing.T) {
+		db := openWithStatementRollback(t, d)
+
+		runs := db.deliverTwice(t, withOption, true, func(ctx context.Context, write, callAPI func(context.Context)) {
+			limited, cancel := context.WithTimeout(ctx, time.Hour)
+			defer cancel()
+			write(limited)
+			callAPI(limited)
+
+			_ = db.inTx(context.WithoutCancel(ctx), func(exec execFunc) error {
+				return exec(context.Background(), dbtest.WriteLabel)
+			})
+		})
+
+		require.Equal(t, 1, runs)
+		require.Equal(t, 2, db.takeLabels(t))
 	})
 }
 

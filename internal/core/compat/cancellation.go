@@ -1,11 +1,14 @@
 package compat
 
 import (
+	"context"
+	"fmt"
 	"runtime"
 	"strings"
 )
 
-// This file recognizes who is asking a context why it has ended.
+// This file recognizes who is asking a context why it has ended, and which contexts its end can't
+// reach.
 //
 // database/sql refuses a statement whose context has ended before any driver sees it, so its call to
 // the context's Err method is the only trace of that statement. If we stop recognizing the call, a
@@ -22,7 +25,7 @@ const (
 	// SQLReader is database/sql, which is refusing a statement or cutting its rows short.
 	SQLReader
 
-	// ContextReader is package context, which is passing the error on, usually to a derived context.
+	// ContextReader is package context, which is passing the error on to a derived context.
 	ContextReader
 )
 
@@ -43,9 +46,20 @@ func CurrentErrReader() ErrReader {
 	switch {
 	case strings.HasPrefix(frame.Function, "database/sql."):
 		return SQLReader
-	case strings.HasPrefix(frame.Function, "context."):
+	case strings.HasPrefix(frame.Function, "context.") && frame.Function != "context.Cause":
 		return ContextReader
 	default:
 		return OtherReader
 	}
+}
+
+// IsDetached reports whether ctx is safe from the end of the context that it was derived from, as it
+// is after context.WithoutCancel. If ctx has been given a new timeout since, only its name shows that.
+func IsDetached(ctx context.Context) bool {
+	if ctx.Done() == nil {
+		return true
+	}
+
+	name, ok := ctx.(fmt.Stringer)
+	return ok && strings.Contains(name.String(), ".WithoutCancel")
 }

@@ -15,6 +15,8 @@
 //   - Context.Err in core/handlerctx depends on its caller's package. It detects when database/sql
 //     refuses a statement because the handler's context has ended, so that WithStatementRollback
 //     and OnFinalFailure don't commit without that statement. See TestPassingFaults.
+//   - IsDetached in core/compat depends on the names that package context gives its contexts. It
+//     lets a handler finish under context.WithoutCancel with a new timeout. See TestPassingFaults.
 //   - HasInnerRetry in core/compat depends on the handler's call stack. It reports a
 //     middleware.Retry that Context.Done can't detect because middleware.Timeout hides it. See
 //     TestRetryBehindTimeout.

@@ -2,6 +2,7 @@ package handlerctx
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
@@ -25,8 +26,8 @@ func (w *EndWatch) HasRefusal() bool {
 	return w.hasRefusal.Load()
 }
 
-// HasSpread reports whether the context's end has reached a derived context. A statement that's
-// refused because of the derived context leaves no other trace.
+// HasSpread reports whether a derived context has been ended by the handler's context or by an inner
+// middleware.Timeout. A statement that's refused because of such a context leaves no other trace.
 func (w *EndWatch) HasSpread() bool {
 	return w.hasSpread.Load()
 }
@@ -61,6 +62,17 @@ func (c *Context) Err() error {
 		watch.note(reader)
 	}
 	return err
+}
+
+// noteInnerTimeout must be called as soon as the handler has returned. A middleware.Timeout inside
+// the transaction leaves its context on the message.
+func (c *Context) noteInnerTimeout() {
+	if c.watch == nil || c.Context.Err() != nil {
+		return
+	}
+	if errors.Is(c.Msg.Context().Err(), context.DeadlineExceeded) {
+		c.watch.hasSpread.Store(true)
+	}
 }
 
 func (w *EndWatch) note(reader compat.ErrReader) {

@@ -126,6 +126,8 @@ func (c *Context) Run(handler func() error) (rollbackCause, err error) {
 	if err := fault.Guard(handler); err != nil {
 		return c.end(stateFailed), err
 	}
+
+	c.noteInnerTimeout()
 	return c.end(stateSucceeded), nil
 }
 

@@ -1,11 +1,13 @@
 package handlertx
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
@@ -26,9 +28,11 @@ type passingFaults struct {
 	// end is nil unless [EventTx.WatchRefusals] is in effect.
 	end *handlerctx.EndWatch
 
-	// isDetached is set if the handler's latest statement was safe from the end of its context, as it
-	// is under context.WithoutCancel.
-	isDetached bool
+	// latest is the context of the handler's latest statement, or nil if it hasn't run one.
+	latest context.Context //nolint:containedctx // It's only inspected.
+
+	// hasOutlivedEnd is set if latest was still usable after the handler's context had ended.
+	hasOutlivedEnd bool
 }
 
 func (e *EventTx) watchPassingFaults() {
@@ -92,10 +96,11 @@ func (p *passingFaults) noteStatement(ctx context.Context, hadSpread bool, err e
 		p.first = err
 	}
 
-	// A statement without the handler's context, such as sql.Tx.Exec, says nothing about the others.
-	if handlerctx.From(ctx) != nil {
-		hasOutlivedEnd := hadSpread && ctx.Err() == nil
-		p.isDetached = ctx.Done() == nil || hasOutlivedEnd
+	// A statement without the handler's context, such as sql.Tx.Exec, says nothing about those that
+	// have one.
+	if p.latest == nil || handlerctx.From(ctx) != nil {
+		p.latest = ctx
+		p.hasOutlivedEnd = hadSpread && ctx.Err() == nil
 	}
 }
 
@@ -104,8 +109,9 @@ func (p *passingFaults) noteStatement(ctx context.Context, hadSpread bool, err e
 func (e *EventTx) checkPassingFaultLocked() error {
 	err := e.passing.first
 	if err == nil && e.passing.mayHaveRefusal() {
-		err = fmt.Errorf("the handler's context ended, and database/sql refuses statements after that: %w",
-			e.handler.Err())
+		// If the handler's context is still live, it was an inner Timeout that ended.
+		cause := cmp.Or(e.handler.Err(), context.DeadlineExceeded)
+		err = fmt.Errorf("the handler's context ended, and database/sql refuses statements after that: %w", cause)
 	}
 	if err == nil {
 		return nil
@@ -126,5 +132,9 @@ func (p *passingFaults) mayHaveRefusal() bool {
 	if p.end == nil {
 		return false
 	}
-	return p.end.HasRefusal() || (p.end.HasSpread() && !p.isDetached)
+	return p.end.HasRefusal() || (p.end.HasSpread() && !p.isDetached())
+}
+
+func (p *passingFaults) isDetached() bool {
+	return p.hasOutlivedEnd || (p.latest != nil && compat.IsDetached(p.latest))
 }

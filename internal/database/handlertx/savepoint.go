@@ -61,7 +61,9 @@ type savepointStack struct {
 func (e *EventTx) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, error) {
 	var savepoint *Savepoint
 	err := e.guard(ctx, Source{}, func() (err error) {
+		hadSpread := e.passing.hasEndSpread()
 		savepoint, err = e.beginLocked(ctx, options)
+		e.passing.noteStatement(ctx, hadSpread, err)
 		return err
 	})
 	e.reportIfLate(ctx, err)
