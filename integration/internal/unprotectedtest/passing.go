@@ -12,6 +12,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -30,6 +32,7 @@ func RunPassingFaults(t *testing.T, drivers dbtest.Drivers) {
 		"InnerTimeout":        testInnerTimeout,
 		"DetachedTransaction": testDetachedTransaction,
 	})
+	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"PublishAfterARefusal": testPublishAfterARefusal})
 	drivers.Only("MySQL").Run(t, dbtest.Scenarios{
 		"LockTimeout": testSwallowedLockTimeout,
 		"ServerLimit": testSwallowedServerLimit,
@@ -251,6 +254,25 @@ func testDetachedTransaction(t *testing.T, d dbtest.Driver) {
 		require.Equal(t, 1, runs)
 		require.Equal(t, 2, db.takeLabels(t))
 	})
+}
+
+// SQLite's outbox stores a message even if its context has ended.
+func testPublishAfterARefusal(t *testing.T, d dbtest.Driver) {
+	db := openWithStatementRollback(t, d)
+	publisher, err := outbox.OpenPublisher(t.Context(), db.Pool, outboxtest.NewBroker())
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, publisher.Shutdown()) })
+
+	runs := db.deliverTwice(t, withOption, false, func(ctx context.Context, write, callAPI func(context.Context)) {
+		ctx, cancel := context.WithTimeout(ctx, time.Hour)
+		defer cancel()
+		callAPI(ctx)
+		write(ctx)
+		_ = publisher.Publish("labels", message.NewMessageWithContext(ctx, watermill.NewUUID(), nil))
+	})
+
+	require.Equal(t, 2, runs)
+	require.Equal(t, 1, db.takeLabels(t))
 }
 
 // MySQL undoes only the statement that timed out, so the rest of the transaction could commit.

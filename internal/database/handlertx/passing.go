@@ -99,8 +99,8 @@ func (p *passingFaults) noteStatement(ctx context.Context, hadSpread bool, err e
 	// A statement without the handler's context, such as sql.Tx.Exec, says nothing about those that
 	// have one.
 	if p.latest == nil || handlerctx.From(ctx) != nil {
-		p.latest = ctx
-		p.hasOutlivedEnd = hadSpread && ctx.Err() == nil
+		p.latest = callersContext(ctx)
+		p.hasOutlivedEnd = hadSpread && p.latest.Err() == nil
 	}
 }
 
