@@ -35,6 +35,7 @@ var aims = map[string]string{
 	"An instance starts no event that it can no longer ack":            "delivery=keyed handler=plain rebalances=on slow-events=on errors=on backlog=",
 	"A deployment cuts no handler short":                               deploying + "handler=plain|batch|ordered",
 	"The log names each event that lacks work":                         deploying + "handler=plain",
+	"With statement rollback, an ended context loses no write":         deploying + "statement-rollback=on outbox= backlog=",
 	"No payment is made twice":                                         "call=repeat bad-provider=on backlog=",
 	"An effect has the receipt of its payment":                         "call=plain backlog=",
 	"A deployment leaves no uncertain call":                            "call=plain poison-queue=on parking= bad-provider= restarts=on rebalances=on delivery=serial two-handlers=on backlog= crashes= bad-database= lag=",

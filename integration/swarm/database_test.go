@@ -87,11 +87,7 @@ func (r *run) newDatabase() database {
 			return
 		}
 
-		options := []sqlstore.Option{sqlstore.WithIsolation(r.level())}
-		if r.has(statementRollback) {
-			options = append(options, sqlstore.WithStatementRollback())
-		}
-		p.openSQL(stdlib.OpenDB(*config.ConnConfig), size, sqlstore.PostgreSQL(), options...)
+		p.openSQL(stdlib.OpenDB(*config.ConnConfig), size, sqlstore.PostgreSQL(), sqlstore.WithIsolation(r.level()))
 	}
 }
 
@@ -161,6 +157,10 @@ func (p *process) openPgx(config *pgxpool.Config) {
 }
 
 func (p *process) openSQL(db *sql.DB, size int, dialect sqlstore.Dialect, options ...sqlstore.Option) {
+	if p.has(statementRollback) {
+		options = append(options, sqlstore.WithStatementRollback())
+	}
+
 	db.SetMaxOpenConns(size)
 	db.SetMaxIdleConns(size)
 	store := must(sqlstore.Open(p.alive, db, dialect, append(options, sqlstore.WithLogger(p.logger))...))

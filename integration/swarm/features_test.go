@@ -71,8 +71,8 @@ var (
 	reads = toggle("reads")
 	// The handler writes in a transaction of its own, rolls that back, and goes on.
 	ownRollbacks = toggle("own-rollbacks")
-	// The store has WithStatementRollback, and the handler swallows a rejected statement or a failed write in some events.
-	statementRollback = toggle("statement-rollback").onlyIf(func(s setup) bool { return s[store] == "pgx" || s[store] == "sql" })
+	// The store has WithStatementRollback, and the handler swallows a failed write or, on PostgreSQL, a rejected statement in some events.
+	statementRollback = toggle("statement-rollback")
 	// An event has up to three messages, which differ only in their metadata and in the ID from OutgoingID.
 	severalMessages = toggle("several-messages").onlyIf(setup.sendsMessages)
 	// A further handler consumes the messages.

@@ -17,7 +17,7 @@ const grace = 3 * time.Second
 var followers = []string{"a", "b"}
 
 // notifyCarelessly is the last work of a handler. It returns nil once its context has ended, whatever is still missing.
-func (in *instance) notifyCarelessly(handler string, msgs []*message.Message) error {
+func (in *instance) notifyCarelessly(handler, transaction string, msgs []*message.Message) error {
 	if !in.has(hidesEnd) {
 		return nil
 	}
@@ -25,7 +25,7 @@ func (in *instance) notifyCarelessly(handler string, msgs []*message.Message) er
 	err := in.lookUp(msgs[0].Context(), in.unit/2)
 	for _, msg := range msgs {
 		if err == nil {
-			err = in.notify(msg.Context(), handler+"/"+msg.UUID, in.unit/time.Duration(4*len(msgs)))
+			err = in.notify(msg.Context(), handler+"/"+msg.UUID, transaction, in.unit/time.Duration(4*len(msgs)))
 		}
 	}
 	ended := msgs[0].Context().Err()
@@ -49,12 +49,18 @@ func (in *instance) lookUp(ctx context.Context, usual time.Duration) error {
 }
 
 // notify ignores the errors of its look-ups, so the end of the context shows only in its rows and statements.
-func (in *instance) notify(ctx context.Context, subject string, usual time.Duration) error {
+func (in *instance) notify(ctx context.Context, subject, transaction string, usual time.Duration) error {
 	var follower string
 	return in.forEach(ctx, "select '"+strings.Join(followers, "' union all select '")+"'", &follower, func() error {
 		_ = in.lookUp(ctx, usual)
 		// A cancelled savepoint would wait for a mutex during Publish, and that stops the simulated clock.
-		if err := in.exec(ctx, "insert into notice values ('"+subject+"')"); err != nil && ctx.Err() == nil || !in.has(usesOutbox) {
+		err := in.exec(ctx, "insert into notice values ('"+subject+"')")
+		isHidden := err != nil && ctx.Err() != nil
+		if isHidden {
+			in.use(statementRollback)
+			in.add(entry{actor: in.name, kind: lostWrite, subject: subject, transaction: transaction, err: err})
+		}
+		if err != nil && !isHidden || !in.has(usesOutbox) {
 			return err
 		}
 		msg := message.NewMessageWithContext(ctx, watermill.NewUUID(), []byte(subject))
@@ -74,6 +80,14 @@ func (c *course) lacksWork() bool {
 		return c.has(usesOutbox) && !slices.ContainsFunc(c.find(notified, c.subject), func(e entry) bool { return e.detail == follower })
 	}
 	return c.has(hidesEnd) && c.isNewlyDone() && !c.isClosed() && (c.notices != len(followers) || slices.ContainsFunc(followers, lacksMessage))
+}
+
+// hasLostAWrite reports whether the committed run has swallowed the error of a statement whose
+// context had ended.
+func (c *course) hasLostAWrite() bool {
+	return c.isNewlyDone() && slices.ContainsFunc(c.find(lostWrite, c.subject), func(e entry) bool {
+		return e.transaction == c.startOfCommittedRun().transaction
+	})
 }
 
 // wasTooSlow reports whether the committed run has outlasted its grace, its Timeout or the longest hold, as in docs/troubleshooting.md.

@@ -72,7 +72,7 @@ func (in *instance) handleAll(handler string, msgs ...*message.Message) (produce
 		}
 		produced = append(produced, in.messages(ctx, e, row, returned)...)
 	}
-	return produced, in.notifyCarelessly(handler, msgs)
+	return produced, in.notifyCarelessly(handler, firstRun, msgs)
 }
 
 func (in *instance) work(ctx context.Context, e *event, row effect) (err error) {
@@ -138,7 +138,8 @@ func (in *instance) rollBack(ctx context.Context, e *event, row effect, now mome
 // swallowRejection carries on after PostgreSQL rejects a statement. This isn't a flaw, so the rules don't excuse an event that fails
 // because of it. The statement divides by zero, since a constraint violation is undone only at Read Committed.
 func (in *instance) swallowRejection(ctx context.Context, e *event) error {
-	if !in.has(statementRollback) || dice(in.seed, "rejection", e.id).IntN(3) != 0 {
+	isPostgreSQL := in.setup[store] == "pgx" || in.setup[store] == "sql"
+	if !in.has(statementRollback) || !isPostgreSQL || dice(in.seed, "rejection", e.id).IntN(3) != 0 {
 		return nil
 	}
 

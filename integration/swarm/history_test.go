@@ -33,6 +33,7 @@ const (
 	audited        kind = "left-out handler published"
 	notified       kind = "follower's message published"
 	hidError       kind = "handler hides the end of its context"
+	lostWrite      kind = "handler swallows a failed write"
 	deadLetter     kind = "dead letter published"
 	refused        kind = "returned message not published"
 	garbled        kind = "message arrived changed"
@@ -106,7 +107,7 @@ type entry struct {
 	detail string
 	// role differs between the messages of one run.
 	role string
-	// transaction is the same for the starts of the runs in one batch. It's the batch's first run.
+	// transaction is the same for all the runs in one batch. It's the batch's first run.
 	transaction string
 	err         error
 }

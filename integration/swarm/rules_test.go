@@ -34,6 +34,9 @@ var eventRules = map[string]func(c *course) bool{
 	},
 	"An instance starts no event that it can no longer ack": func(c *course) bool { return !c.saw(startedLate, c.subject) },
 	"A deployment cuts no handler short":                    func(c *course) bool { return !c.lacksWork() || c.wasTooSlow() },
+	"With statement rollback, an ended context loses no write": func(c *course) bool {
+		return !c.has(statementRollback) || !c.hasLostAWrite()
+	},
 	"The log names each event that lacks work": func(c *course) bool {
 		return !c.lacksWork() || slices.ContainsFunc(c.aboutAfter(c.subject, c.startOfCommittedRun()), func(e entry) bool {
 			return e.kind == logged && strings.Contains(e.detail, "work may be missing")
