@@ -140,6 +140,23 @@ func (s *service) keepBusy(t *testing.T, broker *broker) {
 	}
 }
 
+// The forwarder has used up its burst, so only a full batch lets it go on without a pause.
+func TestLargeMessageFillsABatch(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		s.forward(t, broker)
+		s.keepBusy(t, broker)
+
+		for range 2 {
+			s.storeQuietly(t, strings.Repeat("x", 4<<20))
+		}
+		pass(outbox.PassInterval)
+
+		require.Len(t, broker.messages, 2)
+	})
+}
+
 func TestSteadyTrafficTakesTwoTransactionsPerPass(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, order outbox.Option) {
