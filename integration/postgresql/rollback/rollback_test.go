@@ -79,7 +79,7 @@ func TestSwallowedExpiredDeadlineIsRetried(t *testing.T) {
 // expiringContext can time out without closing its Done channel. That stands for the moment before
 // database/sql's goroutine rolls back a transaction whose context has ended.
 type expiringContext struct {
-	context.Context //nolint:containedctx // It is a context.
+	context.Context
 
 	isExpired atomic.Bool
 }
@@ -95,6 +95,7 @@ func TestSwallowedTimeoutOfOwnTransactionIsRetried(t *testing.T) {
 	t.Parallel()
 	s := open(t, "stdlib")
 
+	//nolint:contextcheck // expiringContext wraps ctx.
 	s.requireRetryAfter(t, func(ctx context.Context) error {
 		limited := &expiringContext{Context: context.WithoutCancel(ctx)}
 		tx, err := s.db.sql.BeginTx(limited, nil)
