@@ -145,7 +145,8 @@ var finishingHandlers = map[string]slowHandler{
 		write(limited)
 		callAPI(limited)
 
-		detached, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Hour)
+		// The wrapper stands for a hand-written WithoutCancel, whose name says nothing.
+		detached, cancel := context.WithTimeout(struct{ context.Context }{context.WithoutCancel(ctx)}, time.Hour)
 		defer cancel()
 		write(detached)
 	},
