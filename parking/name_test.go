@@ -183,11 +183,14 @@ func TestOuterMiddlewareWithAnotherIDHoldsMessages(t *testing.T) {
 		outer, err := idempotency.New(s.store, idempotency.WithLogger(s.log.Logger()))
 		require.NoError(t, err)
 		s.outer = append(s.outer, outer.Middleware)
-		stop := s.run(s.handler("create", s.subscriber("label", sub), succeed))
+		s.run(s.handler("create", s.subscriber("label", sub), succeed))
 
-		held := sub.offer("a1")
+		// Stopping the router would also end the hold, but a closing router can stop the simulated clock.
+		ctx, recall := context.WithCancel(t.Context())
+		held := message.NewMessageWithContext(ctx, "a1", nil)
+		sub.messages <- held
 		s.log.Await(t, "level=ERROR", "use only Install")
-		stop()
+		recall()
 
 		await.Receive(t, held.Nacked())
 		s.awaitEffects("ship", "")
