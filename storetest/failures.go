@@ -2,6 +2,7 @@ package storetest
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -88,6 +89,9 @@ func (l failureLog) save(t *testing.T, key idempotency.Key, outcome idempotency.
 
 	event := idempotency.FailedEvent{Key: key, Topic: "orders", Outcome: outcome, Error: errorText}
 	require.NoError(t, l.SaveFailure(timeoutCtx(t), event))
+
+	// Failures are listed by their time, which SQLite stores in milliseconds.
+	time.Sleep(2 * time.Millisecond) //nolint:forbidigo // The passing of time is the condition.
 }
 
 // forget removes an event's entry, and reports whether it existed.
