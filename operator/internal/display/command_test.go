@@ -1,0 +1,64 @@
+package display
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestCommandQuotesOnlyWhatItMust(t *testing.T) {
+	t.Parallel()
+
+	require.Equal(t, "idempotency retry shipping.label placed/O-1", Command("retry", "shipping.label", "placed/O-1"))
+	require.Equal(t, "idempotency event '/shop O-1'", Command("event", "/shop O-1"))
+	require.Equal(t, "idempotency retry -- label --yes", Command("retry", "label", "--yes"))
+
+	require.Equal(t, "idempotency discard-outbox main --topic 'a b'",
+		CommandWithFlags([]string{"discard-outbox", "main"}, "--topic", "a b"))
+	require.Equal(t, "idempotency event --exact -- -1", CommandWithFlags([]string{"event", "-1"}, "--exact"))
+}
+
+func TestShellPassesCommandArgumentsUnchanged(t *testing.T) {
+	t.Parallel()
+
+	ids := []string{
+		"", " ", "a b ", "$HOME", "`echo a`", "$(echo a)", "a!b", "it's", `"a"`, `a\n`, `a\`, "*", "~", "#a", "a;b",
+		"a|b&c>d", "{a,b}", "=a", "100%s", "żółw📦", `a\u000a`, "a\r", "a\t1", "a\nb", "\x1b[2J", "a\u202e1", "a\u00a0",
+		"a\xff", "\t'$HOME' `a` %s ! \\n \"", "-1", "-v\t",
+	}
+	line := Command(append([]string{"event"}, ids...)...)
+
+	require.Equal(t, escape(line), line, "the line must be safe to print")
+	for _, shell := range []string{"sh", "bash"} {
+		require.Equal(t, append([]string{"event", "--"}, ids...), paste(t, shell, line), shell)
+	}
+}
+
+func TestCommandKeepsFinalLineBreak(t *testing.T) {
+	t.Parallel()
+
+	line := Command("resume", "it's\r\n")
+
+	require.Equal(t, escape(line), line, "the line must be safe to print")
+	require.Equal(t, []string{"resume", "it's\r\n"}, paste(t, "bash", line))
+}
+
+func TestCommandPassesIDWithNULAsDisplayed(t *testing.T) {
+	t.Parallel()
+
+	args := paste(t, "sh", Command("event", "a\x00b"))
+
+	require.Equal(t, "a\x00b", Unescape(args[1]))
+}
+
+// paste returns the arguments that the CLI gets when a shell runs line.
+func paste(t *testing.T, shell, line string) []string {
+	t.Helper()
+
+	script := `idempotency() { printf '%s\0' "$@"; }; ` + line
+	out, err := exec.CommandContext(t.Context(), shell, "-c", script).Output()
+	require.NoError(t, err)
+	return strings.Split(strings.TrimSuffix(string(out), "\x00"), "\x00")
+}
