@@ -3,6 +3,7 @@ package incidents
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log"
 	"net/http"
@@ -53,6 +54,7 @@ const (
 	good      release = "good"
 	tolerant  release = "tolerant"  // It accepts a number as a zip code.
 	broken    release = "broken"    // Both handlers fail on all events.
+	rejecting release = "rejecting" // The carrier rejects the labels of orders from abroad.
 	crashing  release = "crashing"  // The culprit kills the process.
 	hanging   release = "hanging"   // The culprit hangs.
 	misrouted release = "misrouted" // Both handlers read an empty topic.
@@ -66,6 +68,8 @@ type event struct {
 	IsPaid     bool            `json:"is_paid"`
 	LabelBytes int             `json:"label_bytes"`
 	IsRefund   bool            `json:"is_refund"`
+	IsAbroad   bool            `json:"is_abroad"`
+	IsDeclined bool            `json:"is_declined"`
 }
 
 type service struct {
@@ -139,6 +143,17 @@ func (s service) createLabel(msg *message.Message) error {
 	}
 	if err := json.Unmarshal(e.Zip, new(string)); err != nil && s.release != tolerant {
 		return idempotency.Permanent(err)
+	}
+	if e.IsAbroad || e.IsDeclined {
+		check(idempotency.OnFinalFailure(msg.Context(), func(ctx context.Context, _ error) error {
+			return s.insert(ctx, "failure", e.ID)
+		}))
+	}
+	if e.IsDeclined {
+		return idempotency.Permanent(errors.New("carrier: no deliveries to this address"))
+	}
+	if e.IsAbroad && s.release == rejecting {
+		return idempotency.Permanent(errors.New("carrier: 422 Unprocessable Entity"))
 	}
 	if e.IsPaid {
 		if _, err := capture.Once(msg.Context(), e.ID, e.ID); err != nil {

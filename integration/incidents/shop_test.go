@@ -66,7 +66,7 @@ type shop struct {
 func newShop(t *testing.T, command commandtest.Command, r release) *shop {
 	t.Helper()
 	s := openShop(t, command)
-	for _, table := range []string{"label", "history"} {
+	for _, table := range []string{"label", "history", "failure"} {
 		s.exec("create table " + table + " (n serial, event_id text)")
 	}
 	s.start(r)
