@@ -155,6 +155,12 @@ func (m *Meter) operations(ctx context.Context) []Operation {
 			return errors.Join(m.parts.Audit.Save(ctx, &audit.Author{}, audit.Subject{SubscriberID: "billing", EventID: "new"}), dbtest.ErrorOf(m.parts.Audit.Find(ctx, "new", 10)))
 		}},
 		{"list of changes", few, func() error { return dbtest.ErrorOf(m.parts.Audit.List(ctx, "billing", 10)) }},
+		{"list of final failures, which reads the changes since", few, func() error {
+			return dbtest.ErrorOf(m.parts.Audit.ListFinalFailures(ctx, "shipping", time.Now(), 10))
+		}},
+		{"LookupAll, in which each lookup may scan a small table", 4 * few, func() error {
+			return dbtest.ErrorOf(m.parts.Queries.LookupAll(ctx, "shipping", []string{"1", "104", "new"}))
+		}},
 		{"CountSince and ForgetSince", 6 * few, func() error {
 			since := time.Now()
 			err := process(key)

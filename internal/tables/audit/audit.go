@@ -73,12 +73,23 @@ func (t *Table) On(shard *tables.Tables) *Table {
 
 // Find returns the most recent changes to an event or a call, newest first.
 func (t *Table) Find(ctx context.Context, id string, limit int) ([]Change, error) {
-	return t.queryChanges(ctx, t.findChanges, id, limit)
+	return t.queryChanges(ctx, t.findChanges, sanitize(id), limit)
 }
 
 // List returns a subscriber's most recent changes, newest first.
 func (t *Table) List(ctx context.Context, subscriberID string, limit int) ([]Change, error) {
-	return t.queryChanges(ctx, t.listChanges, subscriberID, limit)
+	return t.queryChanges(ctx, t.listChanges, sanitize(subscriberID), limit)
+}
+
+// ListFinalFailures returns the most recent of a subscriber's final failures that were recorded at
+// or after since, newest first.
+func (t *Table) ListFinalFailures(
+	ctx context.Context,
+	subscriberID string,
+	since time.Time,
+	limit int,
+) ([]Change, error) {
+	return t.queryChanges(ctx, t.listFinalFailures, sanitize(subscriberID), t.tables.FormatTime(since), limit)
 }
 
 // HasOld reports whether [Table.Purge] would delete anything.
@@ -111,9 +122,9 @@ func (t *Table) Purge(ctx context.Context, subscriberID string, olderThan time.D
 	}
 }
 
-func (t *Table) queryChanges(ctx context.Context, query, id string, limit int) ([]Change, error) {
+func (t *Table) queryChanges(ctx context.Context, query string, args ...any) ([]Change, error) {
 	var changes []Change
-	err := t.tables.Read(ctx, query, []any{sanitize(id), limit}, tables.EachRow(func(row *sql.Rows) error {
+	err := t.tables.Read(ctx, query, args, tables.EachRow(func(row *sql.Rows) error {
 		var change Change
 		err := row.Scan(
 			&change.SubscriberID,

@@ -17,17 +17,22 @@ type Statements struct {
 	// listChanges takes a subscriber ID and a limit.
 	listChanges string
 
+	// listFinalFailures takes a subscriber ID, the earliest time and a limit.
+	listFinalFailures string
+
 	// anyOldChange and purgeChanges take a subscriber ID and an age in seconds.
 	anyOldChange string
 	purgeChanges string
 }
 
 // The dialects differ only in how they handle times, and in whether a purge is limited to a batch.
-// {time} is changed_at as text for [tables.Timestamp], and {cutoff} is $2 seconds ago.
+// {time} is changed_at as text for [tables.Timestamp], {timeArg} is an argument from
+// [tables.Tables.FormatTime], and {cutoff} is $2 seconds ago.
 var (
 	postgreSQLPlaceholders = tables.Placeholders{
 		"now":        "clock_timestamp()",
 		"time":       "to_json(changed_at)",
+		"timeArg":    "{arg}",
 		"cutoff":     "now() - make_interval(secs => $2)",
 		"batchStart": "",
 		"batchLimit": "",
@@ -36,6 +41,7 @@ var (
 	mySQLPlaceholders = tables.Placeholders{
 		"now":        "utc_timestamp(6)",
 		"time":       "concat(changed_at)",
+		"timeArg":    "cast({arg} as datetime(6))",
 		"cutoff":     "utc_timestamp(6) - interval $2 second",
 		"batchStart": "",
 		"batchLimit": " limit 5000",
@@ -44,6 +50,7 @@ var (
 	sqlitePlaceholders = tables.Placeholders{
 		"now":        "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
 		"time":       "changed_at",
+		"timeArg":    "{arg}",
 		"cutoff":     "strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')",
 		"batchStart": "from {schema}idempotency_change where (event_id, id) in (select event_id, id ",
 		"batchLimit": " limit 5000)",
@@ -77,6 +84,10 @@ func buildStatements(fill tables.Filler) Statements {
 
 		listChanges: fill(selectChanges + `
 				where {ifSharded shard_key = '0' and }subscriber_id = $1 order by changed_at desc limit $2`),
+
+		listFinalFailures: fill(selectChanges + `
+				where {ifSharded shard_key = '0' and }subscriber_id = $1 and changed_at >= {timeArg $2}
+				and action = '` + FinalFailure + `' order by changed_at desc limit $3`),
 
 		// This returns 0 or 1, and stops at the first old entry.
 		anyOldChange: fill(`select count(*) from (select id ` + fromOldChanges + " order by changed_at limit 1) oldest limit 1"),

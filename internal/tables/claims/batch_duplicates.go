@@ -96,26 +96,16 @@ func (t *Table) queryBatchRecords(
 		keysWithMessages []idempotency.Key
 	)
 	for rows.Next() {
-		record := &idempotency.Record{}
-		record.SubscriberID = batch[0].SubscriberID
-
-		var hasMessages bool
-		err := rows.Scan(
-			&record.EventID,
-			tables.Timestamp{To: &record.ClaimedAt},
-			&record.Topic,
-			tables.Bytes{To: &record.Fingerprint},
-			&hasMessages,
-			&found.hasStandbys,
-		)
+		row, err := scanBatchRecord(rows, batch[0].SubscriberID)
 		if err != nil {
 			return duplicates{}, nil, err
 		}
 
-		if hasMessages {
-			keysWithMessages = append(keysWithMessages, record.Key)
+		found.hasStandbys = row.hasStandbys
+		if row.hasMessages {
+			keysWithMessages = append(keysWithMessages, row.record.Key)
 		} else {
-			found.records = append(found.records, record)
+			found.records = append(found.records, row.record)
 		}
 	}
 	if err := rows.Err(); err != nil {

@@ -21,6 +21,53 @@ func (t *Table) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.R
 	return record, tables.WrapError("look up event", err)
 }
 
+// LookupBatch returns the claims that one shard has for any of the events, without their stored
+// messages. shard comes from [tables.Tables.EachShard].
+func (t *Table) LookupBatch(
+	ctx context.Context,
+	shard *tables.Tables,
+	subscriberID string,
+	eventIDs []string,
+) ([]*idempotency.Record, error) {
+	keys := make(tables.KeyList, len(eventIDs))
+	for i, eventID := range eventIDs {
+		keys[i] = [2]string{subscriberID, eventID}
+	}
+
+	var records []*idempotency.Record
+	err := shard.Read(ctx, t.records, []any{keys}, tables.EachRow(func(rows *sql.Rows) error {
+		row, err := scanBatchRecord(rows, subscriberID)
+		if err != nil {
+			return err
+		}
+		records = append(records, row.record)
+		return nil
+	}))
+	return records, err
+}
+
+// batchRecord is a row of [Statements.records].
+type batchRecord struct {
+	record      *idempotency.Record
+	hasMessages bool
+	hasStandbys bool
+}
+
+func scanBatchRecord(rows *sql.Rows, subscriberID string) (batchRecord, error) {
+	row := batchRecord{record: &idempotency.Record{}}
+	row.record.SubscriberID = subscriberID
+
+	err := rows.Scan(
+		&row.record.EventID,
+		tables.Timestamp{To: &row.record.ClaimedAt},
+		&row.record.Topic,
+		tables.Bytes{To: &row.record.Fingerprint},
+		&row.hasMessages,
+		&row.hasStandbys,
+	)
+	return row, err
+}
+
 // ReadRecord builds a record from the result of [Statements.Record], which joins a claim with its
 // stored messages. The record is nil if the event has no claim.
 //

@@ -96,7 +96,7 @@ func mySQLPartsQuery(partQuery, subscriberID string, parts []timeRange) (string,
 func partsAsJSON(parts []timeRange) string {
 	pairs := make([][2]string, len(parts))
 	for i, part := range parts {
-		pairs[i] = [2]string{part.start.Format(sqliteTimeLayout), part.end.Format(sqliteTimeLayout)}
+		pairs[i] = [2]string{part.start.Format(tables.SQLiteTimeLayout), part.end.Format(tables.SQLiteTimeLayout)}
 	}
 
 	// Marshaling strings can't fail.

@@ -161,5 +161,5 @@ func unionOf(selects []string) tables.BoundSQL {
 }
 
 func mySQLTime(t time.Time) string {
-	return t.UTC().Format(mySQLTimeLayout)
+	return t.UTC().Format(tables.MySQLTimeLayout)
 }

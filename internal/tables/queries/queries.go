@@ -7,6 +7,7 @@
 // ledger and failurelog packages:
 //
 //   - A new event, a duplicate, Call.Once, Forget and DeleteProduced read only their own rows.
+//   - LookupAll reads one claim for each event, on each shard.
 //   - Find reads a few rows for each subscriber.
 //   - OpenCalls reads the open calls. On MySQL, it reads all calls until Migrate adds their index.
 //   - Purge reads the expired claims and audit entries, and the subscriber's failures.
@@ -29,6 +30,7 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -80,6 +82,27 @@ func New(
 // Lookup implements [idempotency.Operator].
 func (q *Queries) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.Record, error) {
 	return q.claims.Lookup(ctx, key)
+}
+
+// LookupAll returns the claims that a subscriber has for any of the events, in no particular order
+// and without their stored messages. On error, it also returns the claims that it could read.
+func (q *Queries) LookupAll(
+	ctx context.Context,
+	subscriberID string,
+	eventIDs []string,
+) ([]*idempotency.Record, error) {
+	var all []*idempotency.Record
+	err := q.eachShard(ctx, func(shard *Queries) error {
+		for batch := range slices.Chunk(eventIDs, keysPerStatement) {
+			records, err := q.claims.LookupBatch(ctx, shard.tables, subscriberID, batch)
+			if err != nil {
+				return err
+			}
+			all = append(all, records...)
+		}
+		return nil
+	})
+	return all, tables.WrapError("look up events", err)
 }
 
 // Find implements [idempotency.Operator]. If listing the event's subscribers fails partway, it

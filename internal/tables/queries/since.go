@@ -50,8 +50,7 @@ func (q *Queries) inBatchesSince(
 ) (int64, error) {
 	// A batch excludes its lower bound, so start from the last earlier time that the column can
 	// hold. Formatting truncates to the column's precision.
-	layout := tables.Choose(q.tables.Dialect, postgreSQLTimeLayout, mySQLTimeLayout, sqliteTimeLayout)
-	from := since.Add(-time.Nanosecond).UTC().Format(layout)
+	from := q.tables.FormatTime(since.Add(-time.Nanosecond))
 
 	var total int64
 	err := q.eachShard(ctx, func(shard *Queries) error {

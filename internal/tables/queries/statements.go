@@ -17,17 +17,12 @@ const (
 // further claims with the same time as its last one.
 const batchSize = 1000
 
+// keysPerStatement is how many events a statement names at most.
+const keysPerStatement = 500
+
 // discardedTopics is a LIKE pattern for the topics of claims that were written when an operator
 // discarded or skipped an event.
 const discardedTopics = event.DiscardedPrefix + "%"
-
-// These layouts format a UTC time with the precision of each database's claimed_at column. SQLite
-// compares times as strings, so its layout must match the stored values exactly.
-const (
-	postgreSQLTimeLayout = "2006-01-02T15:04:05.000000Z"
-	mySQLTimeLayout      = "2006-01-02 15:04:05.000000"
-	sqliteTimeLayout     = "2006-01-02T15:04:05.000Z"
-)
 
 // Statements holds the SQL for one dialect. If you add a statement, also add an operation that runs
 // it to the costtest package.

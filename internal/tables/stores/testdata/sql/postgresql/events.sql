@@ -82,6 +82,11 @@ select subscriber_id, event_id, position, changed_by, action, to_json(changed_at
 select subscriber_id, event_id, position, changed_by, action, to_json(changed_at) from shop.idempotency_change
 	where subscriber_id = $1 order by changed_at desc limit $2;
 
+-- audit.Statements.listFinalFailures
+select subscriber_id, event_id, position, changed_by, action, to_json(changed_at) from shop.idempotency_change
+	where subscriber_id = $1 and changed_at >= $2
+	and action = 'final-failure' order by changed_at desc limit $3;
+
 -- audit.Statements.anyOldChange
 select count(*) from (select id from shop.idempotency_change where subscriber_id = $1 and changed_at < now() - make_interval(secs => $2) order by changed_at limit 1) oldest limit 1;
 

@@ -45,6 +45,11 @@ select subscriber_id, event_id, position, changed_by, action, changed_at from ma
 select subscriber_id, event_id, position, changed_by, action, changed_at from main.idempotency_change
 	where subscriber_id = $1 order by changed_at desc limit $2;
 
+-- audit.Statements.listFinalFailures
+select subscriber_id, event_id, position, changed_by, action, changed_at from main.idempotency_change
+	where subscriber_id = $1 and changed_at >= $2
+	and action = 'final-failure' order by changed_at desc limit $3;
+
 -- audit.Statements.anyOldChange
 select count(*) from (select id from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by changed_at limit 1) oldest limit 1;
 

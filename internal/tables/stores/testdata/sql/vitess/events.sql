@@ -60,6 +60,11 @@ select subscriber_id, event_id, position, changed_by, action, concat(changed_at)
 select subscriber_id, event_id, position, changed_by, action, concat(changed_at) from `shop`.idempotency_change
 	where subscriber_id = $1 order by changed_at desc limit $2;
 
+-- audit.Statements.listFinalFailures
+select subscriber_id, event_id, position, changed_by, action, concat(changed_at) from `shop`.idempotency_change
+	where subscriber_id = $1 and changed_at >= cast($2 as datetime(6))
+	and action = 'final-failure' order by changed_at desc limit $3;
+
 -- audit.Statements.anyOldChange
 select count(*) from (select id from `shop`.idempotency_change where subscriber_id = $1 and changed_at < utc_timestamp(6) - interval $2 second order by changed_at limit 1) oldest limit 1;
 

@@ -1,0 +1,146 @@
+package operator
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// finalState says what has become of an event since its final failure. The values appear in the
+// CLI's output.
+type finalState string
+
+const (
+	// finalStateFailed means that the failure's claim is still there, so redeliveries are skipped.
+	finalStateFailed finalState = "failed"
+
+	// finalStateForgotten means that the claim is gone, and the event is waiting for a redelivery.
+	finalStateForgotten finalState = "forgotten"
+
+	// These mean that the event has a newer claim than the failure's.
+	finalStateProcessed finalState = "processed"
+	finalStateDiscarded finalState = "discarded"
+)
+
+// finalFailure is the audit record of an event whose OnFinalFailure callbacks have committed.
+type finalFailure struct {
+	audit.Change
+
+	// State is empty unless [loadFinalStates] could determine it.
+	State finalState `json:",omitempty"`
+}
+
+// isFinished reports whether the event is known to have been processed or discarded since.
+func (f finalFailure) isFinished() bool {
+	return f.State == finalStateProcessed || f.State == finalStateDiscarded
+}
+
+func (f finalFailure) key() idempotency.Key {
+	return idempotency.Key{SubscriberID: f.SubscriberID, EventID: f.EventID}
+}
+
+// readFinalFailures returns up to limit of a handler's final failures since a time, newest first.
+// An event appears once for each time that it has failed; see [latestPerEvent]. If a shard is down,
+// it returns the other shards' failures along with the error.
+func readFinalFailures(
+	ctx context.Context, store Store, subscriberID string, since time.Time, limit int,
+) ([]finalFailure, error) {
+	list := func(ctx context.Context, db stores.Database) ([]audit.Change, error) {
+		return db.Audit.ListFinalFailures(ctx, subscriberID, since, limit)
+	}
+	records, err := stores.Gather(ctx, store, allShards, list)
+	slices.SortStableFunc(records, newestChangeFirst)
+
+	var failures []finalFailure
+	for _, record := range records[:min(limit, len(records))] {
+		failures = append(failures, finalFailure{Change: record})
+	}
+	return failures, err
+}
+
+// latestPerEvent returns the latest failure of each event. Each handler's failures must be ordered
+// newest first.
+func latestPerEvent(failures []finalFailure) []finalFailure {
+	var latest []finalFailure
+	isSeen := make(map[idempotency.Key]bool)
+	for _, failed := range failures {
+		if !isSeen[failed.key()] {
+			isSeen[failed.key()] = true
+			latest = append(latest, failed)
+		}
+	}
+	return latest
+}
+
+// loadFinalStates sets the state of each failure. An event's failures all get the state of its
+// latest one. After an error, the events whose claims weren't found have no state, because their
+// claims may be on the shard that failed.
+func loadFinalStates(ctx context.Context, store Store, failures []finalFailure) error {
+	lastFailedAt := make(map[idempotency.Key]time.Time)
+	eventIDs := make(map[string][]string) // by subscriber ID
+	for _, failed := range failures {
+		previous, isSeen := lastFailedAt[failed.key()]
+		if !isSeen {
+			eventIDs[failed.SubscriberID] = append(eventIDs[failed.SubscriberID], failed.EventID)
+		}
+		if failed.ChangedAt.After(previous) {
+			lastFailedAt[failed.key()] = failed.ChangedAt
+		}
+	}
+
+	claims, err := lookUpClaims(ctx, store, eventIDs)
+
+	for i := range failures {
+		key := failures[i].key()
+		if err == nil || claims[key] != nil {
+			failures[i].State = finalStateOf(claims[key], lastFailedAt[key])
+		}
+	}
+	return err
+}
+
+// lookUpClaims returns the claims of the events that eventIDs lists for each subscriber ID.
+func lookUpClaims(
+	ctx context.Context, store Store, eventIDs map[string][]string,
+) (map[idempotency.Key]*idempotency.Record, error) {
+	// A shard has only a few seconds for each request.
+	const eventsPerRequest = 5000
+
+	claims := make(map[idempotency.Key]*idempotency.Record)
+	var firstErr error
+	for subscriberID, ids := range eventIDs {
+		for batch := range slices.Chunk(ids, eventsPerRequest) {
+			lookUp := func(ctx context.Context, db stores.Database) ([]*idempotency.Record, error) {
+				return db.Queries.LookupAll(ctx, subscriberID, batch)
+			}
+			records, err := stores.Gather(ctx, store, allShards, lookUp)
+			firstErr = cmp.Or(firstErr, err)
+
+			for _, record := range records {
+				claims[record.Key] = record
+			}
+		}
+	}
+	return claims, firstErr
+}
+
+// finalStateOf compares an event's claim, which may be nil, with the time of its latest final
+// failure. A failure is recorded after its claim has committed, so a later claim is a new one.
+func finalStateOf(claim *idempotency.Record, failedAt time.Time) finalState {
+	switch {
+	case claim == nil:
+		return finalStateForgotten
+	case parking.IsDiscarded(claim):
+		return finalStateDiscarded
+	case claim.ClaimedAt.After(failedAt):
+		return finalStateProcessed
+	default:
+		return finalStateFailed
+	}
+}
