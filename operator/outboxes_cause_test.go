@@ -40,9 +40,9 @@ func TestOutboxAdviceFitsTheCause(t *testing.T) {
 			"calls Start",
 		},
 		"changed error": {
-			`update idempotency_change set position = 'breaker is open' || position,
+			`update idempotency_change set position = 'too large' || position,
 				changed_by = changed_by::jsonb || jsonb_build_object('earlier_bytes', octet_length(position))`,
-			"breaker is open.*[Bb]efore that.*no queue for labels",
+			"too large.*[Bb]efore that.*no queue for labels",
 			"calls Start",
 		},
 		"hung": {

@@ -3,6 +3,8 @@ package outbox
 import (
 	"errors"
 	"fmt"
+	"regexp"
+	"strings"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -18,6 +20,10 @@ const (
 	// repeated errors isn't enough, because some differ on every attempt, for example by a port
 	// number.
 	maxLogInterval = 5 * time.Minute
+
+	// otherMessageMemory is how long one message's error is logged along with those of others, since
+	// that message may have left the outbox. It outlasts a backoff and a circuit breaker's pause.
+	otherMessageMemory = 2 * time.Minute
 )
 
 // Each of these log lines describes a problem and its fix. If a particular message has failed,
@@ -50,28 +56,49 @@ type failureLog struct {
 	logger watermill.LoggerAdapter
 	table  string
 
-	// lastError is the error in the latest log line, or empty if that line reported a recovery.
-	lastError string
+	// lastErrors has the errors in the latest log line, and is empty if that line reported a recovery.
+	lastErrors string
 }
 
-func (l *failureLog) writeFailure(text string, err error) {
-	l.lastError = err.Error()
+// writeFailure logs the error that says the most about the cause, with the other one in a field.
+func (l *failureLog) writeFailure(text string, recent recentErrors) {
+	l.lastErrors = recent.text()
 
 	name := outboxes.FullName(l.table)
 	fields := watermill.LogFields{"table": l.table, "outbox": name}
 
-	var msgErr messageError
-	if errors.As(err, &msgErr) {
-		text += fmt.Sprintf(", or if the message can never be sent, discard it with: idempotency discard-outbox %s %d",
-			name, msgErr.offset)
-		fields["number"] = msgErr.offset
+	first := recent.last
+	if recent.isEarlierFirst() {
+		first = recent.earlier
+		fields["last_error"] = recent.last.err.Error()
+	} else if recent.earlier.err != nil {
+		fields["earlier_error"] = recent.earlier.err.Error()
 	}
 
-	l.logger.Error("idempotency: "+text, err, fields)
+	if first.offset != 0 {
+		text += ", or if the message can never be sent, discard it with: " + discardCommand(name, first.offset)
+		fields["number"] = first.offset
+	}
+
+	l.logger.Error("idempotency: "+text, first.err, fields)
+}
+
+var plainName = regexp.MustCompile(`^\w[\w.-]*$`)
+
+// discardCommand returns a line for a POSIX shell. A schema's name can contain any character.
+func discardCommand(name string, offset int64) string {
+	argument := name
+	if !plainName.MatchString(name) {
+		argument = "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
+	}
+	if strings.HasPrefix(name, "-") {
+		argument = "-- " + argument
+	}
+	return fmt.Sprintf("idempotency discard-outbox %s %d", argument, offset)
 }
 
 func (l *failureLog) writeRecovery(after time.Duration) {
-	l.lastError = ""
+	l.lastErrors = ""
 	l.logger.Info("idempotency: outbox has recovered from an earlier failure", watermill.LogFields{
 		"table": l.table,
 		"after": after.Round(time.Second),
@@ -93,8 +120,12 @@ type failureTracker struct {
 	// failingSince is zero while the dependency is healthy.
 	failingSince time.Time
 
-	// nextLogAt is the earliest time for the next log line.
-	nextLogAt time.Time
+	recent recentErrors
+
+	// nextLogAt is the earliest time for the next log line, unless that line has more detail than
+	// loggedDetail, which is the most that any line about the current failures has had.
+	nextLogAt    time.Time
+	loggedDetail outboxes.Detail
 
 	// logInterval is zero until the current failures have been logged.
 	logInterval time.Duration
@@ -112,13 +143,18 @@ func (t *failureTracker) record(err error) {
 		t.nextLogAt = now.Add(logAfter)
 	}
 
-	if now.Before(t.nextLogAt) || err.Error() == t.log.lastError {
+	t.recent.add(err, now)
+
+	isDue := !now.Before(t.nextLogAt) && t.recent.text() != t.log.lastErrors
+	explainsEarlierLines := t.logInterval > 0 && t.recent.detail() > t.loggedDetail
+	if !isDue && !explainsEarlierLines {
 		return
 	}
 
 	t.logInterval = min(max(2*t.logInterval, logAfter), maxLogInterval)
 	t.nextLogAt = now.Add(t.logInterval)
-	t.log.writeFailure(t.text, err)
+	t.loggedDetail = max(t.loggedDetail, t.recent.detail())
+	t.log.writeFailure(t.text, t.recent)
 }
 
 // resolve marks the dependency as healthy, and logs the recovery if a failure was logged.
@@ -131,11 +167,86 @@ func (t *failureTracker) resolve() {
 	}
 
 	t.failingSince = time.Time{}
+	t.recent = recentErrors{}
+	t.loggedDetail = outboxes.DetailHung
 	t.logInterval = 0
 }
 
 func (t *failureTracker) isFailing() bool {
 	return !t.failingSince.IsZero()
+}
+
+// recentErrors holds the errors for a log line. Lines are rare, so the last error alone would often
+// be a mere symptom. See [outboxes.Detail].
+type recentErrors struct {
+	last seenError
+
+	// earlier is the most detailed error that differs from last, or the latest of several. Its err is
+	// nil if there's none.
+	earlier seenError
+}
+
+func (r *recentErrors) add(err error, now time.Time) {
+	next := newSeenError(err, now)
+	previous := r.last
+	r.last = next
+
+	if !r.earlier.addsTo(next) {
+		r.earlier = seenError{}
+	}
+	if previous.addsTo(next) && previous.detail >= r.earlier.detail {
+		r.earlier = previous
+	}
+}
+
+func (r *recentErrors) isEarlierFirst() bool {
+	return r.earlier.detail > r.last.detail
+}
+
+func (r *recentErrors) detail() outboxes.Detail {
+	return max(r.last.detail, r.earlier.detail)
+}
+
+func (r *recentErrors) text() string {
+	return fmt.Sprintln(r.last.err, r.earlier.err)
+}
+
+type seenError struct {
+	err    error
+	seenAt time.Time
+	detail outboxes.Detail
+
+	// offset is zero unless err is a [messageError].
+	offset int64
+
+	// problem is the same for all of a topic's messages that fail in the same way.
+	problem string
+}
+
+func newSeenError(err error, now time.Time) seenError {
+	seen := seenError{err: err, seenAt: now, detail: outboxes.DetailOf(err.Error())}
+	if errors.Is(err, errAllRunsHang) {
+		seen.detail = outboxes.DetailHung
+	}
+
+	var msgErr messageError
+	if errors.As(err, &msgErr) {
+		seen.offset = msgErr.offset
+	}
+
+	// The outer errors often name the message.
+	innermost := err
+	for errors.Unwrap(innermost) != nil {
+		innermost = errors.Unwrap(innermost)
+	}
+	seen.problem = topicOf(err) + ": " + innermost.Error()
+	return seen
+}
+
+// addsTo reports whether e is worth logging along with a later error.
+func (e seenError) addsTo(later seenError) bool {
+	isOutdated := e.offset != later.offset && later.seenAt.Sub(e.seenAt) > otherMessageMemory
+	return e.err != nil && e.problem != later.problem && !isOutdated
 }
 
 // messageError attaches a message's offset to an error, so that the log and the

@@ -48,12 +48,24 @@ type failureReporter struct {
 	// pending is the highest-ranking failure since the last update, or nil.
 	pending *outboxes.Attempt
 
+	// pendingTopic is the topic of pending's message, if it's known.
+	pendingTopic string
+
+	// topicErrors has each topic's latest error since the last update, apart from hangs and open
+	// circuit breakers.
+	topicErrors map[string]error
+
 	// reportedOffset is the offset of the failure in the last update, or zero if it had none.
 	reportedOffset int64
 }
 
 func newFailureReporter(o *Outbox, logger watermill.LoggerAdapter) *failureReporter {
-	return &failureReporter{outbox: o, logger: logger, wakeups: make(chan struct{}, 1)}
+	return &failureReporter{
+		outbox:      o,
+		logger:      logger,
+		wakeups:     make(chan struct{}, 1),
+		topicErrors: make(map[string]error),
+	}
 }
 
 // start saves failures in the background until ctx is canceled or stop is called. A saved failure
@@ -77,6 +89,8 @@ func (r *failureReporter) note(err error) {
 		return
 	}
 	attempt := outboxes.Attempt{Number: msgErr.offset, IsHung: errors.Is(err, errPublisherHung)}
+	detail := outboxes.DetailOf(err.Error())
+	topic := topicOf(err)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -85,13 +99,25 @@ func (r *failureReporter) note(err error) {
 	if attempt.Number != r.reportedOffset {
 		notify(r.wakeups)
 	}
-	if r.pending != nil && r.pending.Outranks(attempt) {
-		return
+	if detail > outboxes.DetailOpenBreaker {
+		r.topicErrors[topic] = err
 	}
 
-	text := strings.ToValidUTF8(fault.Shorten(err).Error(), "?")
-	attempt.Error = strings.ReplaceAll(text, "\x00", "?")
+	if r.pending != nil {
+		wouldHideCause := r.pending.Number == attempt.Number && outboxes.DetailOf(r.pending.Error) > detail
+		if wouldHideCause || r.pending.Outranks(attempt) {
+			return
+		}
+	}
+
+	attempt.Error = textToSave(err)
 	r.pending = &attempt
+	r.pendingTopic = topic
+}
+
+func textToSave(err error) string {
+	text := strings.ToValidUTF8(fault.Shorten(err).Error(), "?")
+	return strings.ReplaceAll(text, "\x00", "?")
 }
 
 // forget drops a failure that's over, which could otherwise outrank the next one.
@@ -148,9 +174,19 @@ func (r *failureReporter) takePending() *outboxes.Attempt {
 	attempt := r.pending
 	r.pending = nil
 	r.reportedOffset = 0
-	if attempt != nil {
-		r.reportedOffset = attempt.Number
+	if attempt == nil {
+		return nil
 	}
+	r.reportedOffset = attempt.Number
+
+	// A topic's ordering keys share its circuit breaker, which lets only an occasional message through
+	// to get the broker's own error. That may never be the reported message.
+	cause := r.topicErrors[r.pendingTopic]
+	if cause != nil && outboxes.DetailOf(attempt.Error) == outboxes.DetailOpenBreaker {
+		attempt.Error = textToSave(cause)
+	}
+	clear(r.topicErrors)
+
 	return attempt
 }
 

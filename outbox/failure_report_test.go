@@ -63,8 +63,7 @@ func TestManyFailingKeysShareOneSavedFailure(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s := setup(t)
-		byUUID := outbox.WithKey(func(_ string, msg *message.Message) string { return msg.UUID })
-		keyed, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema), byUUID)
+		keyed, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema), outbox.WithKey(byUUID))
 		require.NoError(t, err)
 		s.publish(t, make([]string, 20)...)
 		to, _ := newBrokenBroker()

@@ -15,6 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
 const (
@@ -38,7 +39,7 @@ const (
 )
 
 // errPublisherHung is logged while a call to the broker's publisher is overdue.
-var errPublisherHung = errors.New("the publisher's Publish call hasn't returned")
+var errPublisherHung = errors.New(outboxes.HungText)
 
 // Forward forwards stored messages like [Publisher.Start], but blocks until ctx is canceled and
 // then returns nil. Any remaining messages stay in the table. If logger is nil, Forward uses the
@@ -266,6 +267,31 @@ func (f *forwarder) publishAsync(topic string, msg *message.Message) <-chan erro
 	return result
 }
 
+// brokerError is an error from the broker's publisher, in the form that's logged and saved.
+type brokerError struct {
+	topic string
+	text  string
+	err   error
+}
+
 func wrapPublishError(topic string, msg *message.Message, err error) error {
-	return fmt.Errorf("message %s to topic %q: %w", msg.UUID, topic, err)
+	text := fmt.Sprintf("message %s to topic %q: %v", msg.UUID, topic, err)
+	return brokerError{topic: topic, text: outboxes.HidePasswords(text), err: err}
+}
+
+func (e brokerError) Error() string {
+	return e.text
+}
+
+func (e brokerError) Unwrap() error {
+	return e.err
+}
+
+// topicOf returns the topic of a [brokerError], and "" for any other error.
+func topicOf(err error) string {
+	var brokerErr brokerError
+	if !errors.As(err, &brokerErr) {
+		return ""
+	}
+	return brokerErr.topic
 }

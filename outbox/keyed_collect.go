@@ -7,6 +7,9 @@ import (
 	"time"
 )
 
+var errAllRunsHang = fmt.Errorf(
+	"all %d concurrent calls to the broker's publisher are hanging, so every ordering key is blocked", maxRuns)
+
 // Each [run] publishes in its own goroutine and only records its progress. The main loop uses the
 // methods in this file to apply that progress to the index, and to notice a failing broker.
 
@@ -71,8 +74,7 @@ func (f *keyedForwarder) reportIfHung(r *run) {
 func (f *keyedForwarder) checkBrokerHealth() {
 	allRunsHang := len(f.runs) == maxRuns && time.Since(f.lastRunStart()) >= leaseDuration
 	if allRunsHang {
-		f.recordPublishFailure(fmt.Errorf(
-			"all %d concurrent calls to the broker's publisher are hanging, so every ordering key is blocked", maxRuns))
+		f.recordPublishFailure(errAllRunsHang)
 		return
 	}
 

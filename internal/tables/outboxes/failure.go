@@ -63,8 +63,8 @@ func (a Attempt) Outranks(later Attempt) bool {
 type Failure struct {
 	Attempt
 
-	// EarlierError is the message's last error that differed from Error. A client's circuit breaker,
-	// such as Sarama's, can hide the broker's own error from most attempts.
+	// EarlierError is the message's last error that differed from Error, unless one before that said
+	// more about the cause. See [Detail].
 	EarlierError string `json:",omitempty"`
 
 	Since    time.Time
@@ -85,6 +85,11 @@ func (f Failure) IsOngoing() bool {
 	return f.LastSeen.Sub(f.Since) >= RefreshInterval && !f.IsStale()
 }
 
+// IsEarlierErrorFirst reports whether EarlierError says more about the cause than Error does.
+func (f Failure) IsEarlierErrorFirst() bool {
+	return f.EarlierError != "" && DetailOf(f.EarlierError) > DetailOf(f.Error)
+}
+
 // yieldsTo reports whether a later attempt should replace the failure.
 func (f Failure) yieldsTo(later Attempt) bool {
 	switch {
@@ -100,7 +105,8 @@ func (f Failure) yieldsTo(later Attempt) bool {
 
 // errorBefore returns the EarlierError for a later attempt at the same message.
 func (f Failure) errorBefore(later Attempt) string {
-	if f.Error == later.Error {
+	hasBetterError := f.IsEarlierErrorFirst() && f.EarlierError != later.Error
+	if f.Error == later.Error || hasBetterError {
 		return f.EarlierError
 	}
 	return f.Error
@@ -169,6 +175,10 @@ func (rows *failureRows) scan(row *sql.Rows) error {
 		f.EarlierError = f.Error[split:]
 		f.Error = f.Error[:split]
 	}
+
+	// Older releases save passwords too.
+	f.Error = HidePasswords(f.Error)
+	f.EarlierError = HidePasswords(f.EarlierError)
 
 	f.Number = details.Number
 	f.stamp = details.Stamp
