@@ -141,6 +141,9 @@ func (m *Meter) operations(ctx context.Context) []Operation {
 		{"Unpublished", 20 * backlog, func() error { return dbtest.ErrorOf(m.Unpublished(ctx, "", 0, 10)) }},
 		{"Stats", 25_000, func() error { return dbtest.ErrorOf(m.Stats(ctx)) }},
 		{"Activity", 6000, func() error { return dbtest.ErrorOf(m.Activity(ctx, "shipping", 10*time.Hour, 5)) }},
+		{"CountUpTo", few, func() error {
+			return dbtest.ErrorOf(m.parts.Queries.CountUpTo(ctx, "shipping", time.Now().Add(-10*time.Hour), time.Now(), 10))
+		}},
 		{"Name", few, func() error { return dbtest.ErrorOf(m.parts.Queries.Name(ctx)) }},
 		{"LastProcessed", few, func() error { return dbtest.ErrorOf(m.parts.Queries.LastProcessed(ctx, "shipping")) }},
 		{"DeleteProduced of one", few, func() error { return m.DeleteProduced(ctx, keys[1:2]) }},

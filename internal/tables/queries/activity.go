@@ -40,6 +40,28 @@ func (q *Queries) CountBetween(
 	return countsByShard, tables.WrapError("count claims by time", err)
 }
 
+// CountUpTo counts the claims that a subscriber made after from, up to and including to. It returns
+// separate counts for each shard, which are exact until they reach limit.
+func (q *Queries) CountUpTo(
+	ctx context.Context,
+	subscriberID string,
+	from, to time.Time,
+	limit int,
+) ([]int, error) {
+	args := []any{subscriberID, q.tables.FormatTime(from), q.tables.FormatTime(to), limit}
+
+	var counts []int
+	err := q.eachShard(ctx, func(shard *Queries) error {
+		var count int
+		err := shard.tables.Read(ctx, q.countUpTo, args, tables.EachRow(func(row *sql.Rows) error {
+			return row.Scan(&count)
+		}))
+		counts = append(counts, count)
+		return err
+	})
+	return counts, tables.WrapError("count claims by time", err)
+}
+
 // LastProcessed returns, for each shard, when the subscriber last processed an event, or the zero
 // time if it has none there. Events that an operator discarded or skipped don't count, even though
 // they have claims.

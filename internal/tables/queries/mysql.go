@@ -95,6 +95,8 @@ func mySQLStatements(fill tables.Filler) Statements {
 			(select claimed_at ` + fromPart + ` order by claimed_at limit 1 offset {halfSampleOffset}) as early,
 			(select claimed_at ` + fromPart + ` order by claimed_at desc limit 1 offset {halfSampleOffset}) as late`),
 
+		countUpTo: fill(`select count(*) from (select 1 ` + fromBatch + ` limit $4) few`),
+
 		lastProcessed: fill(`select concat(claimed_at) from {schema}idempotency_claim force index (idempotency_claim_age)
 			where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
 	}

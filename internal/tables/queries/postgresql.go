@@ -117,6 +117,8 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 			) few) end, to_json(early), to_json(late)
 			from part order by first`),
 
+		countUpTo: fill(`select count(*) from (select 1 ` + fromBatch + ` order by claimed_at limit $4) few`),
+
 		name: `select current_database()::text`,
 
 		lastProcessed: fill(`select to_json(claimed_at) from {schema}idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),

@@ -15,6 +15,7 @@
 //   - SaveFailure and Failed read the failures, which are limited to 1,000 per subscriber.
 //   - Unpublished reads all unpublished messages.
 //   - Activity and CountBetween read up to 120 claims for each part of the period.
+//   - CountUpTo reads no more claims than its limit.
 //   - LastProcessed reads one claim, plus those of any events that operators have discarded since.
 //   - Stats reads all unpublished messages, and up to 1,000 claims for each subscriber, or 16,000
 //     on SQLite.

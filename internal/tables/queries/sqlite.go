@@ -94,6 +94,8 @@ func sqliteStatements(fill tables.Filler) Statements {
 			) few) end, early, late
 			from part order by first`),
 
+		countUpTo: `select count(*) from (select 1 ` + fromBatch + ` limit $4) few`,
+
 		name: `select file from pragma_database_list where name = 'main'`,
 
 		lastProcessed: `select claimed_at from main.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`,

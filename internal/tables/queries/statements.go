@@ -76,6 +76,10 @@ type Statements struct {
 	// see [Queries.partsQuery].
 	parts string
 
+	// countUpTo counts a subscriber's claims in a period. It takes the subscriber ID, the period's
+	// exclusive start, its inclusive end and the number at which to stop counting.
+	countUpTo string
+
 	// lastProcessed returns the time of a subscriber's newest claim. It takes the subscriber ID and
 	// a LIKE pattern for topics to exclude.
 	lastProcessed string
