@@ -53,6 +53,54 @@ groups:
       and subscriber:idempotency_finished:increase5m > 0
       # Carry that sample forward for as long as the handler is paused.
       or last_over_time(subscriber:idempotency_finished:was_busy[1d]) and subscriber:idempotency_paused:seconds
+  - record: subscriber:idempotency_commits:increase5m
+    expr: |-
+      sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_phase_seconds_count{phase="commit"}[5m])
+          - last_over_time(idempotency_phase_seconds_count{phase="commit"}[1h] offset 5m) >= 0
+        or last_over_time(idempotency_phase_seconds_count{phase="commit"}[5m])
+      )
+  - record: subscriber:idempotency_commits:increase1h
+    expr: |-
+      sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_phase_seconds_count{phase="commit"}[1h])
+          - last_over_time(idempotency_phase_seconds_count{phase="commit"}[1h] offset 1h) >= 0
+        or last_over_time(idempotency_phase_seconds_count{phase="commit"}[1h])
+      )
+  - record: subscriber:idempotency_final_failures:increase5m
+    expr: |-
+      # A final failure is a failed attempt that commits, so take the smaller of those two counts.
+      clamp_min(subscriber:idempotency_commits:increase5m - sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_attempts_total{outcome="processed"}[5m])
+          - last_over_time(idempotency_attempts_total{outcome="processed"}[1h] offset 5m) >= 0
+        or last_over_time(idempotency_attempts_total{outcome="processed"}[5m])
+      ), 0) < sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_attempts_total{outcome="failed"}[5m])
+          - last_over_time(idempotency_attempts_total{outcome="failed"}[1h] offset 5m) >= 0
+        or last_over_time(idempotency_attempts_total{outcome="failed"}[5m])
+      )
+      or sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_attempts_total{outcome="failed"}[5m])
+          - last_over_time(idempotency_attempts_total{outcome="failed"}[1h] offset 5m) >= 0
+        or last_over_time(idempotency_attempts_total{outcome="failed"}[5m])
+      )
+  - record: subscriber:idempotency_final_failures:increase1h
+    expr: |-
+      # A final failure is a failed attempt that commits, so take the smaller of those two counts.
+      clamp_min(subscriber:idempotency_commits:increase1h - sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_attempts_total{outcome="processed"}[1h])
+          - last_over_time(idempotency_attempts_total{outcome="processed"}[1h] offset 1h) >= 0
+        or last_over_time(idempotency_attempts_total{outcome="processed"}[1h])
+      ), 0) < sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_attempts_total{outcome="failed"}[1h])
+          - last_over_time(idempotency_attempts_total{outcome="failed"}[1h] offset 1h) >= 0
+        or last_over_time(idempotency_attempts_total{outcome="failed"}[1h])
+      )
+      or sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_attempts_total{outcome="failed"}[1h])
+          - last_over_time(idempotency_attempts_total{outcome="failed"}[1h] offset 1h) >= 0
+        or last_over_time(idempotency_attempts_total{outcome="failed"}[1h])
+      )
   - alert: IdempotencyQuiet
     expr: |-
       last_over_time(subscriber:idempotency_finished:was_busy[1d]) == 1
@@ -110,6 +158,23 @@ groups:
         1. Find the error in the library's web UI and fix the cause. If the event is blocking its queue, see "A queue or partition is blocked" (docs/troubleshooting.md#a-queue-or-partition-is-blocked).
         2. Replay the event as described in "Replay dead letters" (docs/guides/operate.md#replay-dead-letters). The alert clears on its own after 15 minutes, even if the event is still in the dead-letter queue.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydeadletter
+  - alert: IdempotencyFinalFailures
+    expr: |-
+      subscriber:idempotency_final_failures:increase5m > 5 + subscriber:idempotency_commits:increase5m / 10
+      or subscriber:idempotency_final_failures:increase1h > 5 + subscriber:idempotency_commits:increase1h / 10
+    for: 1m
+    labels:
+      severity: critical
+    annotations:
+      summary: "{{ $labels.job }}: many events have failed for good in handler {{ $labels.subscriber }}"
+      description: |-
+        More than 10% of the handler's recent events have failed for good and run their OnFinalFailure callbacks.
+
+        Impact: These events won't be retried, and their payloads aren't kept. Your callbacks may have canceled good orders. The alert clears on its own within an hour of the last failure.
+
+        1. Run `idempotency status` or open the library's web UI to find the error. If a deployment caused it, roll back now, because more events are failing in the meantime.
+        2. Have the failed events processed again as described in "Recover from a flood of final failures" (docs/guides/failures.md#recover-from-a-flood-of-final-failures).
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyfinalfailures
   - alert: IdempotencyParkedMany
     expr: |-
       # Fire when at least five events have failed within 15 minutes, and over 10% of events in the last 4 minutes were parked.

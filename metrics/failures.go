@@ -34,22 +34,57 @@ const (
 // gauge resolves the dead-letter alert. Parked events aren't tracked, because they mustn't keep
 // that alert firing.
 type recentFailures struct {
-	mu       sync.Mutex           // guards failedAt
+	mu       sync.Mutex           // guards the fields below
 	failedAt map[string]time.Time // keyed by event ID
+
+	// unconfirmed has the IDs of failed events that got as far as a commit. Nearly all of them are
+	// final failures, whose callbacks committed a claim, so one counts only after a lookup finds no
+	// claim. Otherwise, a steady trickle of declined orders would never appear to heal.
+	unconfirmed []string
 }
 
-func (f *recentFailures) add(r idempotency.Result) {
+// add records a failure. canLookUp says whether the store can tell that an event has a claim.
+func (f *recentFailures) add(r idempotency.Result, canLookUp bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	// A refused or partly committed event needs attention even if it has a claim.
-	needsAttention := r.Outcome == idempotency.Refused || errors.Is(r.Err, idempotency.ErrTxEnded)
+	switch {
+	case r.Outcome == idempotency.Refused || errors.Is(r.Err, idempotency.ErrTxEnded):
+		// A refused or partly committed event needs attention even if it has a claim.
+		f.addLocked(unhealableID)
+	case r.CommitDuration == 0 || !canLookUp:
+		f.addLocked(r.Key.EventID)
+	case len(f.unconfirmed) < maxFailures:
+		f.unconfirmed = append(f.unconfirmed, r.Key.EventID)
+	}
+}
 
-	eventID := r.Key.EventID
-	if needsAttention || len(f.failedAt) >= maxFailures {
+func (f *recentFailures) addLocked(eventID string) {
+	if len(f.failedAt) >= maxFailures {
 		eventID = unhealableID
 	}
 	f.failedAt[eventID] = time.Now()
+}
+
+// confirm looks up the unconfirmed failures, until a lookup fails.
+func (f *recentFailures) confirm(hasClaim func(eventID string) (bool, error)) {
+	f.mu.Lock()
+	eventIDs := slices.Clone(f.unconfirmed)
+	f.mu.Unlock()
+
+	for _, eventID := range eventIDs {
+		isHealed, err := hasClaim(eventID)
+		if err != nil {
+			return
+		}
+
+		f.mu.Lock()
+		f.unconfirmed = slices.DeleteFunc(f.unconfirmed, func(id string) bool { return id == eventID })
+		if !isHealed {
+			f.addLocked(eventID)
+		}
+		f.mu.Unlock()
+	}
 }
 
 func (f *recentFailures) remove(eventID string) {
@@ -96,14 +131,19 @@ func (m *Metrics) removeHealedFailures(ctx context.Context) {
 	}
 
 	for handler, series := range m.allSeries {
-		for _, eventID := range series.failures.pruneAndList() {
+		hasClaim := func(eventID string) (bool, error) {
 			claim, err := store.Lookup(ctx, idempotency.Key{SubscriberID: handler.subscriberID, EventID: eventID})
-			if err != nil || claim == nil {
+			return claim != nil, err
+		}
+
+		for _, eventID := range series.failures.pruneAndList() {
+			if isHealed, err := hasClaim(eventID); err != nil || !isHealed {
 				// One unhealed failure makes the handler's gauge 0, so there's no need to check the
 				// others.
 				break
 			}
 			series.failures.remove(eventID)
 		}
+		series.failures.confirm(hasClaim)
 	}
 }

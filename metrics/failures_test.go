@@ -93,6 +93,48 @@ func TestFailuresHeal(t *testing.T) {
 	}
 }
 
+// An event that fails between a scrape's lookups and its report must not look like a dead letter if its callback has committed.
+func TestFailureThatReachedItsCommit(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		failed, claimed, healed int
+		hidesLookup             bool
+	}{
+		"IsFinal":             {failed: 1, claimed: 1, healed: 1},
+		"IsOneOfManyFinal":    {failed: 1500, claimed: 1500, healed: 1},
+		"WasRejected":         {failed: 3, claimed: 2},
+		"AllWereRejected":     {failed: 1500},
+		"CannotBeToldFromOne": {failed: 1, claimed: 1, hidesLookup: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				store := idempotencytest.NewMemStore()
+				m := metrics.New(store, 0)
+				if c.hidesLookup {
+					m = metrics.New(struct{ metrics.Store }{store}, 0)
+				}
+				scrape(t, m)
+
+				for i := range c.failed {
+					key := idempotency.Key{SubscriberID: "shipping", EventID: strconv.Itoa(i)}
+					if i < c.claimed {
+						tx, _, err := store.Claim(t.Context(), idempotency.Claim{Key: key})
+						require.NoError(t, err)
+						require.NoError(t, tx.Commit(t.Context(), nil))
+					}
+					m.Observe(t.Context(), idempotency.Result{Outcome: idempotency.Failed, Key: key, Err: errCarrier, CommitDuration: 1})
+				}
+
+				// This scrape gets its database results from the cache.
+				require.GreaterOrEqual(t, scrape(t, m)["idempotency_failures_healed"], c.healed)
+				<-time.After(time.Minute)
+				require.Equal(t, c.healed, scrape(t, m)["idempotency_failures_healed"])
+			})
+		})
+	}
+}
+
 // wrapper hides the optional interfaces of a store.
 type wrapper[T any] struct {
 	metrics.Store

@@ -48,7 +48,8 @@ func (m *Metrics) recordOutcome(series *handlerSeries, r idempotency.Result) {
 	}
 
 	if r.Outcome == idempotency.Failed || r.Outcome == idempotency.Refused {
-		series.failures.add(r)
+		_, canLookUp := unwrapStore[idempotency.Operator](m.store)
+		series.failures.add(r, canLookUp)
 	}
 	series.outcomes[r.Outcome].Inc()
 }

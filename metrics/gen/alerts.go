@@ -99,6 +99,24 @@ var deadLetterAlert = &alert{
 	},
 }
 
+var finalFailuresAlert = &alert{
+	name:       "IdempotencyFinalFailures",
+	expr:       hasFlood,
+	pendingFor: "1m",
+	severity:   severityCritical,
+
+	summary: "{{ $labels.job }}: many events have failed for good in handler {{ $labels.subscriber }}",
+	problem: "More than 10% of the handler's recent events have failed for good and run their OnFinalFailure callbacks.",
+	impact: "These events won't be retried, and their payloads aren't kept. " +
+		"Your callbacks may have canceled good orders. The alert clears on its own within an hour of the last failure.",
+	steps: []string{
+		"Run `idempotency status` or open the library's web UI to find the error. " +
+			"If a deployment caused it, roll back now, because more events are failing in the meantime.",
+		"Have the failed events processed again as described in " +
+			"[Recover from a flood of final failures](guides/failures.md#recover-from-a-flood-of-final-failures).",
+	},
+}
+
 var conflictAlert = &alert{
 	name:       "IdempotencyConflict",
 	condition:  "> 0",

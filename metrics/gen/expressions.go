@@ -67,6 +67,12 @@ unless max_over_time(` + finishedEvents + `[5m]) > 0
 unless on (job, subscriber) subscriber:idempotency_quiet:expected
 unless ` + wasPaused("10m")
 
+// hasFlood matches handlers whose final failures exceed 5 plus a tenth of their events. The 5 keeps a
+// run of bad luck in light traffic from paging anyone, and the longer period is for handlers that get
+// fewer than six events in the shorter one. Package operator applies the same rule to the audit log.
+const hasFlood = finalFailures + `5m > 5 + ` + commits + `5m / 10
+or ` + finalFailures + `1h > 5 + ` + commits + `1h / 10`
+
 // hasParkedMany matches handlers from when they start parking many events until those events are
 // gone. Its halves need no parentheses, because "and" binds more tightly than "or".
 var hasParkedMany = `# Fire when at least five events have failed within 15 minutes, ` +

@@ -81,6 +81,14 @@ var panels = []panel{
 		alert: deadLetterAlert,
 	},
 	{
+		title: "Final failures",
+		unit:  "short",
+		query: finalFailures + "5m",
+		description: "Events that failed for good and ran their `OnFinalFailure` callbacks in the last 5 minutes. " +
+			"Requires the recording rules in alerts.yml.",
+		alert: finalFailuresAlert,
+	},
+	{
 		title: "Events waiting for an unavailable service",
 		unit:  "short",
 		query: promQL(`sum by ($service, subscriber) (idempotency_unavailable_events)`),

@@ -42,6 +42,18 @@ func recentIncrease(counter, period, labels string) string {
 	return strings.NewReplacer("$period", period, "$labels", labels).Replace(query)
 }
 
+// growthBySubscriber returns a query for how much a counter grew during the period. A counter that's
+// new or has been reset counts in full, because increase() would miss the first events after a
+// restart.
+func growthBySubscriber(counter, period string) string {
+	query := counterQuery(counter, `sum by ($service, subscriber) (
+  last_over_time($counter[$period])
+    - last_over_time($counter[1h] offset $period) >= 0
+  or last_over_time($counter[$period])
+)`)
+	return strings.ReplaceAll(query, "$period", period)
+}
+
 // wasPaused returns a query for the handlers that are paused or were resumed within the period.
 // Alerts exclude these handlers to give them time to catch up.
 func wasPaused(period string) string {

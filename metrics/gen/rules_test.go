@@ -21,12 +21,43 @@ type scenario struct {
 	series map[string]string
 }
 
+// outcomes returns the series of one instance of a handler.
+func outcomes(instance, processed, failed, committed string) map[string]string {
+	labels := `job="shop", subscriber="shipping", instance="` + instance + `"`
+	return map[string]string{
+		`idempotency_attempts_total{` + labels + `, outcome="processed"}`: processed,
+		`idempotency_attempts_total{` + labels + `, outcome="failed"}`:    failed,
+		`idempotency_phase_seconds_count{` + labels + `, phase="commit"}`: committed,
+	}
+}
+
 // rules has scenarios for each alert. In all of them, shop is the service that may have a problem.
 var rules = map[string]struct {
 	labels         map[string]string // other than job and severity
 	summary        string
 	fires, isQuiet []scenario
 }{
+	// TestHealthyWeek has ordinary declines at random times.
+	"IdempotencyFinalFailures": {
+		labels:  map[string]string{"subscriber": "shipping"},
+		summary: "shop: many events have failed for good in handler shipping",
+		fires: []scenario{
+			{"HalfOfTheEventsFail", "73m", outcomes("a", "0+600x70 42300+300x10", "0x70 300+300x10", "0+600x81")},
+			{"AllFailBeforeTheFirstScrape", "3m", outcomes("a", "_ _ 0x5", "_ _ 1000x5", "_ _ 1000x5")},
+			{"NewInstanceFailsAfterABusyOne", "74m", merge(
+				outcomes("old", "0+600x70 stale", "0x70 stale", "0+600x70 stale"),
+				outcomes("new", "_x70 300+300x10", "_x70 300+300x10", "_x70 600+600x10"))},
+			{"InstanceHasBeenRolledBack", "5m", outcomes("a", "0 0 stale", "0 100 stale", "0 100 stale")},
+			{"RareEventsAllFail", "32m", outcomes("a", "0x32", "1x4 2x4 3x4 4x4 5x4 6x7", "1x4 2x4 3x4 4x4 5x4 6x7")},
+		},
+		isQuiet: []scenario{
+			{"FiveFailInARow", "3m", outcomes("a", "0x5", "5x5", "5x5")},
+			{"OneInTwentyIsDeclined", "70m", outcomes("a", "0+570x70", "0+30x70", "0+600x70")},
+			{"RetrySucceedsOnItsSecondAttempt", "10m", outcomes("a", "0+600x10", "0+600x10", "0+600x10")},
+			{"RejectedCommitsAreRetried", "10m", outcomes("a", "0+600x10", "0x10", "0+900x10")},
+			{"FloodEndedAnHourAgo", "63m", outcomes("a", "0x70", "0 1000x70", "0 1000x70")},
+		},
+	},
 	// TestQuiet has more scenarios.
 	"IdempotencyQuiet": {
 		labels:  map[string]string{"subscriber": "shipping"},

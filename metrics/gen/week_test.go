@@ -77,9 +77,10 @@ func (s *simulation) poisson(mean float64) (n int) {
 }
 
 // run adds the series of a handler. About four of its events a day fail at random times, and at 03:00 three fail together. Each is parked
-// until a retry succeeds within 20 minutes, because IdempotencyParkedLong rightly names an event that is parked for 30.
+// until a retry succeeds within 20 minutes, because IdempotencyParkedLong rightly names an event that is parked for 30. Another 2% of its events
+// are declined, and fail for good.
 func (s *simulation) run(handler string, traffic profile) {
-	type counters struct{ processed, duplicate, parked int }
+	type counters struct{ processed, duplicate, parked, failed int }
 	type parked struct{ from, to int }
 	var bad []parked
 	byInstance := make(map[string]counters)
@@ -106,6 +107,7 @@ func (s *simulation) run(handler string, traffic profile) {
 		for _, name := range up {
 			c := byInstance[name]
 			c.processed += s.poisson(events / float64(len(up)))
+			c.failed += s.poisson(0.02 * events / float64(len(up)))
 			c.duplicate += s.poisson(duplicates / float64(len(up)))
 			if name == up[0] {
 				c.processed, c.parked = c.processed+healed, c.parked+waiting
@@ -113,9 +115,11 @@ func (s *simulation) run(handler string, traffic profile) {
 			byInstance[name] = c
 			// An instance has no counters before its first event.
 			if c != (counters{}) {
-				for outcome, n := range map[string]int{"processed": c.processed, "duplicate": c.duplicate, "parked": c.parked} {
+				for outcome, n := range map[string]int{"processed": c.processed, "duplicate": c.duplicate, "parked": c.parked, "failed": c.failed} {
 					s.set(m, n, `attempts_total{instance=%q, subscriber=%q, outcome=%q}`, name, handler, outcome)
 				}
+				s.set(m, c.processed+c.failed, `phase_seconds_count{instance=%q, subscriber=%q, phase="commit"}`, name, handler)
+				s.set(m, 1, `failures_healed{instance=%q, subscriber=%q}`, name, handler)
 			}
 		}
 
@@ -170,8 +174,10 @@ func TestHealthyWeek(t *testing.T) {
 	testRules(t, "2m", s.series(), "promql_expr_test", []map[string]any{
 		check(`count_over_time(ALERTS{alertstate="firing"}[7d])`),
 		check(`count_over_time(ALERTS{alertname="IdempotencyParkedMany"}[7d])`),
+		check(`count_over_time(ALERTS{alertname="IdempotencyFinalFailures"}[7d])`),
 		// The week would prove nothing unless the rules saw its busy handlers and its bad events.
 		check(`max by (subscriber) (max_over_time(`+wasBusy+`[1d])) == 1`, `{subscriber="smooth"}`, `{subscriber="office"}`),
 		check(`max(max_over_time(`+newlyFailedEvents+`{name="rare"}[7d])) >= bool 3`, `{}`),
+		check(`max(max_over_time(`+finalFailures+`5m[7d])) >= bool 10`, `{}`),
 	})
 }
