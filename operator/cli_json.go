@@ -9,6 +9,10 @@ import (
 // statusJSON is the output of status --json. Scripts depend on its JSON names, and on those of the
 // types that it contains.
 type statusJSON struct {
+	Problems           []problem                      `json:"Problems"`
+	IsIncomplete       bool                           `json:"IsIncomplete,omitempty"`
+	Floods             []flood                        `json:"Floods,omitempty"`
+	FinalFailures      []audit.Change                 `json:"FinalFailures,omitempty"`
 	UncertainCalls     []call                         `json:"UncertainCalls"`
 	Failed             []failure                      `json:"Failed"`
 	Unpublished        []idempotency.UnpublishedEvent `json:"Unpublished"`
@@ -25,7 +29,16 @@ type statusJSON struct {
 }
 
 func newStatusJSON(s *status, database string) statusJSON {
+	var missing []string
+	for _, section := range s.Missing {
+		missing = append(missing, section.String())
+	}
+
 	return statusJSON{
+		Problems:           emptyIfNil(*s.problems()),
+		IsIncomplete:       s.isIncomplete() || s.FlowError != "",
+		Floods:             s.Floods,
+		FinalFailures:      s.FinalFailures,
 		UncertainCalls:     emptyIfNil(s.uncertainCalls),
 		Failed:             emptyIfNil(s.failed),
 		Unpublished:        emptyIfNil(s.unpublished),
@@ -36,7 +49,7 @@ func newStatusJSON(s *status, database string) statusJSON {
 		ParkedGroups:       s.parkedGroups,
 		Outboxes:           s.Outboxes,
 		HasForbiddenOutbox: s.hasForbiddenOutbox,
-		Missing:            s.Missing,
+		Missing:            missing,
 		Database:           database,
 		FlowError:          s.FlowError,
 	}

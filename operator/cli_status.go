@@ -27,6 +27,7 @@ func (c *cli) runStatus(ctx context.Context) error {
 	}
 
 	c.printStatusHeader(s, database)
+	c.printFloods(s.Floods)
 	if err := c.printLists(&s.lists, "Use --json to see more."); err != nil {
 		return err
 	}
@@ -43,6 +44,15 @@ func (p printer) printStatusHeader(s *status, database string) {
 		fmt.Fprintln(p.out, "Database:", display.Line(database))
 	}
 	fmt.Fprintln(p.out, s.LastEvent())
+}
+
+func (p printer) printFloods(floods []flood) {
+	for _, f := range floods {
+		fmt.Fprintln(p.out, "\n"+f.Summary())
+		p.printField("main error", f.Error)
+		p.printEscapedField("what to do", f.Advice().String())
+		p.printEscapedField("", f.Command())
+	}
 }
 
 func (p printer) printQuietHandlers(quiet []subscriber) {
@@ -69,9 +79,9 @@ func subscribersTable(subscribers []subscriber) *textTable {
 
 // missingError returns an error that lists the sections that couldn't be read, or nil if there are
 // none.
-func missingError(missing []string) error {
+func missingError(missing missingSections) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	return errors.New("some data couldn't be read:\n  " + strings.Join(missing, "\n  "))
+	return errors.New("some data couldn't be read:\n  " + strings.Join(missing.Reasons(), "\n  "))
 }

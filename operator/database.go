@@ -78,6 +78,31 @@ func readDatabaseName(ctx context.Context, store Store) (string, error) {
 	return display.Truncate(strings.Join(names, "; "), display.MaxSummary), err
 }
 
+// isUnreachable reports whether all of the store's databases fail a query that needs no table.
+func isUnreachable(ctx context.Context, store Store) bool {
+	ctx, cancel := context.WithTimeout(ctx, sectionTimeout)
+	defer cancel()
+
+	responses, err := stores.Gather(ctx, store, allShards, func(ctx context.Context, db stores.Database) ([]string, error) {
+		return db.Tables.ReadStrings(ctx, "select 1")
+	})
+	return err != nil && len(responses) == 0
+}
+
+// countClaims counts the claims that a handler made in a period, across all shards. The count is
+// exact until it reaches limit. For a custom store, it's 0.
+func countClaims(ctx context.Context, store Store, subscriberID string, from, to time.Time, limit int) (int, error) {
+	counts, err := stores.Gather(ctx, store, allShards, func(ctx context.Context, db stores.Database) ([]int, error) {
+		return db.Queries.CountUpTo(ctx, subscriberID, from, to, limit)
+	})
+
+	total := 0
+	for _, count := range counts {
+		total += count
+	}
+	return total, err
+}
+
 // isStorable reports whether a database accepts text as a string. Other text can't match anything,
 // and querying for it would return an error rather than an empty result.
 func isStorable(text string) bool {

@@ -27,7 +27,9 @@ type lists struct {
 	// These lists are the same on every page.
 	Pauses       []pausedHandler
 	Outboxes     []outbox
+	Floods       []flood
 	parkingStats []parking.Stats
+	backlogs     []parkedBacklog
 
 	// FinalFailures has the latest events that an OnFinalFailure callback has finished.
 	FinalFailures []audit.Change
@@ -36,7 +38,7 @@ type lists struct {
 	Dropped []failure
 
 	// Missing says which sections couldn't be read, and why.
-	Missing []string
+	Missing missingSections
 
 	// page is the current page of the lists below, counting from 1.
 	page int
@@ -127,14 +129,15 @@ func (l *lists) HealthyOutboxes() []outbox {
 	return filter(l.Outboxes, func(o outbox) bool { return !o.isTroubled() })
 }
 
-// HasStuckGroup reports whether the current page has parked events that won't be retried
-// automatically.
+// HasStuckGroup reports whether there are parked events that automatic retries won't clear, or
+// aren't clearing.
 func (l *lists) HasStuckGroup() bool {
-	return slices.ContainsFunc(l.ShownParkedGroups(), func(group parkedGroup) bool { return group.Stuck > 0 })
+	isStuck := func(group parkedGroup) bool { return group.Stuck > 0 }
+	return len(l.backlogs) > 0 || slices.ContainsFunc(l.ShownParkedGroups(), isStuck)
 }
 
-// ParkingWarnings returns a warning for each handler that isn't retrying its parked events, or has
-// no room to park more.
+// ParkingWarnings returns a warning for each handler that isn't retrying its parked events, isn't
+// getting through them, or has no room to park more.
 func (l *lists) ParkingWarnings() []advice {
 	var warnings []advice
 	for _, stats := range l.parkingStats {
@@ -144,6 +147,9 @@ func (l *lists) ParkingWarnings() []advice {
 		if stats.IsFull {
 			warnings = append(warnings, parkingFullWarning(stats))
 		}
+	}
+	for _, backlog := range l.backlogs {
+		warnings = append(warnings, backlog.warning())
 	}
 	return warnings
 }

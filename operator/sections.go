@@ -3,8 +3,11 @@ package operator
 import (
 	"context"
 	"errors"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -22,8 +25,7 @@ const sectionTimeout = 3 * time.Second
 type sectionReader struct {
 	store Store
 
-	// missing has a line for each section that couldn't be read, with the reason.
-	missing []string
+	missing missingSections
 
 	// lastParkingErr is the result of the latest query on the parking tables. It includes
 	// permission errors, which [readParkingSection] doesn't add to missing. A missing privilege
@@ -60,7 +62,7 @@ func readParkingSection[T any](
 }
 
 func (r *sectionReader) reportMissing(section string, err error) {
-	r.missing = append(r.missing, section+": "+err.Error())
+	r.missing = append(r.missing, missingSection{name: section, err: err})
 }
 
 // reportForbiddenParking reports parked events as missing if their tables exist but the role may
@@ -70,4 +72,51 @@ func (r *sectionReader) reportForbiddenParking() {
 	if errors.Is(r.lastParkingErr, parked.ErrNoAccess) {
 		r.reportMissing("parked events", parked.ErrNoAccess)
 	}
+}
+
+// missingSection is a section that couldn't be read, and the reason.
+type missingSection struct {
+	name string
+	err  error
+}
+
+func (m missingSection) String() string {
+	return m.name + ": " + m.err.Error()
+}
+
+type missingSections []missingSection
+
+// Reasons returns a line for each distinct cause, because one outage fails every section.
+func (m missingSections) Reasons() []string {
+	var causes []string
+	byCause := make(map[string]missingSections)
+	for _, section := range m {
+		cause := rootCause(section.err).Error()
+		if byCause[cause] == nil {
+			causes = append(causes, cause)
+		}
+		byCause[cause] = append(byCause[cause], section)
+	}
+
+	var lines []string
+	for _, cause := range causes {
+		lines = append(lines, byCause[cause].describeTogether())
+	}
+	return lines
+}
+
+// describeTogether gives the first section's error for all of them.
+func (m missingSections) describeTogether() string {
+	var names []string
+	for _, section := range m {
+		names = append(names, section.name)
+	}
+	return strings.Join(slices.Compact(names), ", ") + ": " + m[0].err.Error()
+}
+
+// rootCause returns the innermost error. Where errors are joined, as for several shards or
+// addresses, it follows the last one.
+func rootCause(err error) error {
+	causes := drivers.Causes(err)
+	return causes[len(causes)-1]
 }

@@ -16,9 +16,12 @@ type status struct {
 
 	Subscribers []subscriber
 
-	// FlowError says why the check for quiet handlers failed. It's kept out of Missing, which
-	// decides the first line and the exit code of the status command.
+	// FlowError says why a check on the handlers' traffic failed, such as the one for quiet handlers.
+	// It's kept out of Missing, which decides the first line and the exit code of the status command.
 	FlowError string
+
+	// IsUnreachable is true if the sections are missing because the database doesn't respond at all.
+	IsUnreachable bool
 
 	// failed has the events in failureGroups, newest first.
 	failed []failure
@@ -45,12 +48,11 @@ func readStatus(ctx context.Context, store Store, page int) *status {
 	summary := r.readParkingSummary(ctx, page)
 	handlers := r.readHandlers(ctx)
 
-	return &status{
+	s := &status{
 		lists: lists{
 			Pauses:         handlers.pauses,
 			Outboxes:       problems.outboxes,
 			parkingStats:   summary.stats,
-			FinalFailures:  r.readRecentFinalFailures(ctx, handlers.subscribers),
 			Dropped:        problems.dropped,
 			Missing:        r.missing,
 			page:           page,
@@ -67,6 +69,34 @@ func readStatus(ctx context.Context, store Store, page int) *status {
 		isTruncated:        problems.isTruncated,
 		isParkingDenied:    summary.isDenied,
 	}
+
+	s.IsUnreachable = len(r.missing) > 0 && isUnreachable(ctx, store)
+
+	// Without the claims of every shard, ordinary failures could look like a flood.
+	if s.FlowError == "" {
+		err := withTimeout(ctx, sectionTimeout, func(ctx context.Context) error {
+			return s.loadFailureRates(ctx, store, summary)
+		})
+		if err != nil {
+			s.FlowError = err.Error()
+		}
+	}
+	return s
+}
+
+// loadFailureRates finds the handlers whose events are failing in unusual numbers.
+func (s *status) loadFailureRates(ctx context.Context, store Store, parkedEvents parkingSummary) error {
+	var err error
+	s.backlogs, err = parkedEvents.findBacklogs(ctx, store, s.Pauses)
+	if err != nil {
+		return err
+	}
+
+	final, err := summarizeFinalFailures(ctx, store, s.Subscribers)
+	s.FinalFailures = final.latest
+	s.Floods = final.floods
+	s.isTruncated = s.isTruncated || final.isTruncated
+	return err
 }
 
 // parkingSummary is the part of the overview that comes from the parking tables.

@@ -70,7 +70,33 @@ func (s *subscriber) loadFlow(ctx context.Context, store Store, pauses []pausedH
 	}
 	busyBuckets := filter(buckets, func(events int64) bool { return events >= minBucketEvents })
 	s.IsQuiet = len(busyBuckets) >= minBusyBuckets
-	return nil
+
+	if s.IsQuiet {
+		s.isUsuallyIdle, err = s.wasIdleAtThisTime(ctx, store)
+	}
+	return err
+}
+
+// wasIdleAtThisTime keeps a handler that stops for the night or the weekend from counting as a
+// problem. Users can exempt it from the alert, but have no way to tell the overview.
+func (s *subscriber) wasIdleAtThisTime(ctx context.Context, store Store) (bool, error) {
+	const day = 24 * time.Hour
+
+	for _, age := range []time.Duration{day, 7 * day} {
+		end := time.Now().Add(-age)
+		start := end.Add(-quietAfter)
+
+		// Claims that have expired prove nothing.
+		if s.Oldest.After(start) {
+			break
+		}
+
+		claims, err := countClaims(ctx, store, s.SubscriberID, start, end, 1)
+		if claims == 0 || err != nil {
+			return err == nil, err
+		}
+	}
+	return false, nil
 }
 
 // readBuckets counts the events in each bucket up to the handler's last event, across all shards.

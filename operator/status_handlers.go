@@ -33,6 +33,9 @@ type subscriber struct {
 
 	// IsQuiet is true if the handler was busy and then stopped processing events.
 	IsQuiet bool
+
+	// isUsuallyIdle is true if a quiet handler was also idle at this time yesterday or a week ago.
+	isUsuallyIdle bool
 }
 
 // handlerActivity is the part of the overview that comes from the claims table.

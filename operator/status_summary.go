@@ -20,14 +20,20 @@ func (s *status) cliHeadline() string {
 // PageHeadline returns the heading of the web UI's overview. It never says that all is well,
 // because the database can't show that.
 func (s *status) PageHeadline() string {
+	if s.IsUnreachable {
+		return "The database is unreachable"
+	}
+
+	quiet := s.Quiet()
+	hasOtherProblems := slices.ContainsFunc(*s.problems(), func(p problem) bool { return p.Kind != problemQuiet })
+	if len(quiet) > 0 && !hasOtherProblems && !s.isIncomplete() {
+		return display.Plural(len(quiet), "handler") + " went quiet"
+	}
 	if headline := s.problemHeadline(problemsNeedAttention); headline != "" {
 		return headline
 	}
 
-	quiet := s.Quiet()
 	switch {
-	case len(quiet) > 0:
-		return display.Plural(len(quiet), "handler") + " went quiet"
 	case s.FlowError != "":
 		return incompleteHeadline
 	case len(s.Pauses) > 0:
@@ -44,10 +50,9 @@ func (s *status) PageHeadline() string {
 // problemHeadline says how much needs attention. It returns "" if the lists are both complete and
 // empty. describe words the number of problems.
 func (s *status) problemHeadline(describe func(count int) string) string {
-	problems := s.countProblems()
+	problems := s.problems().total()
 	parkedEvents := s.countParked()
-	isIncomplete := s.isTruncated || len(s.Missing) > 0 || len(s.Dropped) > 0 || s.hasForbiddenOutbox ||
-		slices.ContainsFunc(s.Outboxes, outbox.hasUnreadableDelayed)
+	isIncomplete := s.isIncomplete()
 
 	switch {
 	case problems > 0 && isIncomplete:
@@ -63,30 +68,10 @@ func (s *status) problemHeadline(describe func(count int) string) string {
 	}
 }
 
-// countProblems counts the things that won't resolve on their own.
-func (s *status) countProblems() int {
-	count := len(s.uncertainCalls) + len(s.failed) + len(s.unpublished) + len(s.Dropped)
-	count += len(filter(s.Outboxes, outbox.needsAttention))
-
-	for _, stats := range s.parkingStats {
-		switch {
-		case !stats.IsServed:
-			// No instance is running to retry any of these events.
-			count += int(stats.Events)
-		case stats.IsFull:
-			// Full parking is a problem even if no event is stuck.
-			count += max(int(stats.Stuck), 1)
-		default:
-			count += int(stats.Stuck)
-		}
-	}
-
-	for _, paused := range s.Pauses {
-		if paused.isBeingIgnored() || paused.isLong() {
-			count++
-		}
-	}
-	return count
+// isIncomplete reports whether there may be more problems than the overview could count.
+func (s *status) isIncomplete() bool {
+	return s.isTruncated || len(s.Missing) > 0 || len(s.Dropped) > 0 || s.hasForbiddenOutbox ||
+		slices.ContainsFunc(s.Outboxes, outbox.hasUnreadableDelayed)
 }
 
 func (s *status) countParked() int {
@@ -118,6 +103,9 @@ func (s *status) Quiet() []subscriber {
 
 // LastEvent says when any handler last processed an event.
 func (s *status) LastEvent() string {
+	if s.IsUnreachable {
+		return "Couldn't check whether events are being processed."
+	}
 	if s.FlowError != "" {
 		return "Couldn't check whether events are being processed: " + display.Line(s.FlowError) + "."
 	}

@@ -92,7 +92,7 @@ func lockedStore(t *testing.T) *postgres.Store {
 
 func TestStatusWithLockedTable(t *testing.T) {
 	t.Parallel()
-	const missing = "unpublished messages: the database took longer than 3s"
+	const missing = "failed events, unpublished messages, subscribers: the database took longer than 3s"
 
 	t.Run("page", func(t *testing.T) {
 		t.Parallel()

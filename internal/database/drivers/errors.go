@@ -87,7 +87,7 @@ func bunField(err error, letter byte) string {
 // MySQLCode returns the error number and SQLSTATE of a go-sql-driver/mysql error, or zero values
 // for other errors. Driver versions before 1.7 don't report the SQLSTATE.
 func MySQLCode(err error) (number uint64, state string) {
-	for _, cause := range causes(err) {
+	for _, cause := range Causes(err) {
 		numberField := structField(cause, "Number")
 		stateField := structField(cause, "SQLState")
 		if numberField.Kind() != reflect.Uint16 {
@@ -111,7 +111,7 @@ func SQLiteCode(err error) int {
 	// The primary code is the low byte of an extended result code.
 	const primaryCodeMask = 0xff
 
-	for _, cause := range causes(err) {
+	for _, cause := range Causes(err) {
 		code := findSQLiteCode(cause)
 		if code.CanInt() {
 			return int(code.Int()) & primaryCodeMask
@@ -169,7 +169,7 @@ func IsConnectionError(err error) bool {
 
 	// Without importing their drivers, mysql.ErrInvalidConn and pgconn.ErrConnClosed can only be
 	// recognized by their text.
-	for _, cause := range causes(err) {
+	for _, cause := range Causes(err) {
 		if text := cause.Error(); text == "invalid connection" || text == "conn closed" {
 			return true
 		}
@@ -179,16 +179,16 @@ func IsConnectionError(err error) bool {
 	return errors.As(err, &netErr)
 }
 
-// causes returns err and every error that it wraps or joins, in the order that [errors.As] visits
+// Causes returns err and every error that it wraps or joins, in the order that [errors.As] visits
 // them.
-func causes(err error) []error {
+func Causes(err error) []error {
 	var all []error
 	for ; err != nil; err = errors.Unwrap(err) {
 		all = append(all, err)
 
 		if joined, ok := err.(interface{ Unwrap() []error }); ok {
 			for _, part := range joined.Unwrap() {
-				all = append(all, causes(part)...)
+				all = append(all, Causes(part)...)
 			}
 		}
 	}

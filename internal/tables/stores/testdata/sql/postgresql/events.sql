@@ -226,6 +226,9 @@ with part as materialized (
 	) few) end, to_json(early), to_json(late)
 	from part order by first;
 
+-- queries.Statements.countUpTo
+select count(*) from (select 1 from shop.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3 order by claimed_at limit $4) few;
+
 -- queries.Statements.lastProcessed
 select to_json(claimed_at) from shop.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1;
 

@@ -183,6 +183,9 @@ with part as materialized (
 	) few) end, early, late
 	from part order by first;
 
+-- queries.Statements.countUpTo
+select count(*) from (select 1 from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3 limit $4) few;
+
 -- queries.Statements.lastProcessed
 select claimed_at from main.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1;
 

@@ -219,6 +219,10 @@ select $2 as first,
 	(select claimed_at from `shop`.idempotency_claim force index (idempotency_claim_age)
 	where subscriber_id = $1 and claimed_at >= cast($2 as datetime(3)) and claimed_at < cast($3 as datetime(3)) order by claimed_at desc limit 1 offset 29) as late;
 
+-- queries.Statements.countUpTo
+select count(*) from (select 1 from `shop`.idempotency_claim c force index (idempotency_claim_age)
+	where subscriber_id = $1 and claimed_at > cast($2 as datetime(6)) and claimed_at <= cast($3 as datetime(6)) limit $4) few;
+
 -- queries.Statements.lastProcessed
 select concat(claimed_at) from `shop`.idempotency_claim force index (idempotency_claim_age)
 	where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1;

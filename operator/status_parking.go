@@ -1,0 +1,111 @@
+package operator
+
+import (
+	"context"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// Parked events are retried automatically, so they need attention only if there are many of them or
+// the retries aren't helping. IdempotencyParkedMany and IdempotencyParkedLong use the same numbers.
+const (
+	// A handler is failing if at least minFailingEvents await a retry, and its parked events make up
+	// over a tenth of the traffic of the last failingPeriod.
+	minFailingEvents = 5
+	failingPeriod    = 4 * time.Minute
+
+	longParked = 30 * time.Minute
+)
+
+// parkedBacklog counts one handler's parked events that need attention although they will be
+// retried. The events waiting behind them aren't included.
+type parkedBacklog struct {
+	name   string
+	events int
+
+	// isFailing is true if many of the handler's events are failing. Otherwise, the events have been
+	// parked for too long.
+	isFailing bool
+}
+
+func (b parkedBacklog) warning() advice {
+	retry := "Once you've fixed the cause, run: " + display.Command("retry-all", b.name)
+	if b.isFailing {
+		return advice{
+			Lead: "Many events are failing in " + display.Line(b.name) + ". If a deployment caused this, roll it back.",
+			More: "The events are parked, so they're delayed but not lost. " + retry,
+		}
+	}
+
+	return advice{
+		Lead: display.Line(b.name) + " has had events parked for more than 30 minutes.",
+		More: "They're still being retried, and later events with the same ordering key are waiting for them. " + retry,
+	}
+}
+
+// findBacklogs leaves out the handlers that aren't running, since the overview reports that instead.
+// After an error, it returns what it has found so far.
+func (p parkingSummary) findBacklogs(ctx context.Context, store Store, pauses []pausedHandler) ([]parkedBacklog, error) {
+	var backlogs []parkedBacklog
+	for _, stats := range p.stats {
+		if !stats.IsServed || containsPause(pauses, stats.Name) {
+			continue
+		}
+
+		groups := filter(p.groups, func(group parkedGroup) bool { return group.Name == stats.Name })
+		isFailing, err := isHandlerFailing(ctx, store, stats, groups)
+		if err != nil {
+			return backlogs, err
+		}
+
+		backlog := parkedBacklog{name: stats.Name, isFailing: isFailing}
+		for _, group := range groups {
+			switch {
+			case time.Since(group.Oldest) > longParked:
+				backlog.events += int(group.Events - group.Stuck)
+			case isFailing:
+				backlog.events += group.countFailedRetryable()
+			}
+		}
+		if backlog.events > 0 {
+			backlogs = append(backlogs, backlog)
+		}
+	}
+	return backlogs, nil
+}
+
+func isHandlerFailing(ctx context.Context, store Store, stats parking.Stats, groups []parkedGroup) (bool, error) {
+	failed := 0
+	for _, group := range groups {
+		failed += group.countFailedRetryable()
+	}
+	if failed < minFailingEvents {
+		return false, nil
+	}
+
+	// With a parking.Lot, the name needn't be the subscriber ID that the claims have.
+	first, err := queryParking(store, func(table *parking.Table) (*parkedEvent, error) {
+		return findParked(ctx, table, groups[0].First)
+	})
+	if first == nil {
+		return false, err
+	}
+
+	// In at least this much traffic, that many parked events are ordinary.
+	ordinaryTraffic := 9 * int(stats.Retrying+stats.Behind)
+
+	now := time.Now()
+	traffic, err := countClaims(ctx, store, first.SubscriberID, now.Add(-failingPeriod), now, ordinaryTraffic)
+	return err == nil && traffic < ordinaryTraffic, err
+}
+
+// countFailedRetryable counts the group's events that have failed and will be retried. A group
+// without an error has only been waiting for earlier events.
+func (g parkedGroup) countFailedRetryable() int {
+	if g.Error == "" {
+		return 0
+	}
+	return int(g.Events - g.Stuck - g.Unavailable)
+}
