@@ -61,8 +61,13 @@ func (p printer) printOutboxAdvice(box outbox) {
 
 	fmt.Fprintf(p.out, "\n%s: %s\n", display.Line(box.Name), diagnosis.Problem)
 	if f := box.Failure; f != nil {
-		p.printField("last error", f.Error)
-		p.printField("before that", f.EarlierError)
+		if f.IsEarlierErrorFirst() {
+			p.printField("likely cause", f.EarlierError)
+			p.printField("last error", f.Error)
+		} else {
+			p.printField("last error", f.Error)
+			p.printField("before that", f.EarlierError)
+		}
 		p.printField("message", fmt.Sprint("number ", f.Number))
 		p.printField("since", display.ExactTime(f.Since)+", "+display.Ago(f.Since))
 		p.printField("last seen", display.ExactTime(f.LastSeen)+", "+display.Ago(f.LastSeen))

@@ -45,6 +45,12 @@ func TestOutboxAdviceFitsTheCause(t *testing.T) {
 			"too large.*[Bb]efore that.*no queue for labels",
 			"calls Start",
 		},
+		"hidden cause": {
+			`update idempotency_change set position = 'circuit breaker is open' || position,
+				changed_by = changed_by::jsonb || jsonb_build_object('earlier_bytes', octet_length(position))`,
+			"no queue for labels.*(last error|After that).*circuit breaker is open",
+			"efore that",
+		},
 		"hung": {
 			`update idempotency_change set changed_by = changed_by::jsonb || '{"hung": true}'`,
 			"hasn't responded.*topic labels.*reachable", "discard-outbox",
