@@ -9,9 +9,11 @@ import (
 
 var discardOutboxAction = action{
 	Question: "Discard this message?",
+
+	// prepareDiscardOutbox completes the last sentence.
 	Consequence: "The message will be deleted so that the ones behind it can go out. " +
 		"If an instance is sending it right now, it may still be delivered. " +
-		`This can't be undone, so to keep a copy, run "idempotency outbox --json" first.`,
+		"This can't be undone",
 	Button:        "Discard message",
 	IsDestructive: true,
 
@@ -36,11 +38,22 @@ func prepareDiscardOutbox(ctx context.Context, store Store, c *change) error {
 		return err
 	}
 	if msg == nil {
-		return errNothingToChange
+		return missingMessageError(ctx, store, c.Owner)
 	}
 
 	c.OutboxMessage = msg
+	c.Consequence += ", so to keep a copy, first run: " + msg.CopyCommand()
 	return nil
+}
+
+func missingMessageError(ctx context.Context, store Store, name string) error {
+	outboxName, isDelayed := outboxOfDelayedTable(ctx, store, name)
+	if !isDelayed {
+		return errNothingToChange
+	}
+	return fmt.Errorf("%w: %q is a table of delayed messages, which can only be discarded by topic; "+
+		"to discard all of a topic's messages, run: %s",
+		errRefused, name, discardTopicCommand(outboxName, "TOPIC", suggestedSavePath))
 }
 
 func applyDiscardOutbox(ctx context.Context, _ Store, c *change) (bool, error) {

@@ -2,6 +2,7 @@ package operator
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,7 +26,7 @@ const discardTopicConsequence = "These messages will be deleted so that the ones
 	"A message that an instance is sending right now may still be delivered. This can't be undone."
 
 var errMisplacedTopic = fmt.Errorf("%w; --topic and --save can only be used like this: "+
-	"discard-outbox OUTBOX --topic TOPIC [--save FILE]", errRefused)
+	"idempotency discard-outbox OUTBOX --topic TOPIC [--save FILE]", errRefused)
 
 // topicDiscard is one use of discard-outbox --topic. It isn't one of the [actions], because it can
 // take minutes, and because no token could carry its selection from one request to the next.
@@ -34,6 +35,9 @@ type topicDiscard struct {
 	outbox string
 	topic  string
 
+	// savePath is empty if the messages aren't saved.
+	savePath string
+
 	// These are set by [topicDiscard.selectMessages].
 	db        stores.Database
 	selection *outboxes.Selection
@@ -41,7 +45,7 @@ type topicDiscard struct {
 
 // runDiscardTopic counts and optionally saves a topic's messages, and then deletes exactly those.
 func (c *cli) runDiscardTopic(ctx context.Context, outboxName string) error {
-	d := &topicDiscard{store: c.store, outbox: outboxName, topic: c.flags.topic}
+	d := &topicDiscard{store: c.store, outbox: outboxName, topic: c.flags.topic, savePath: c.flags.savePath}
 
 	var err error
 	switch {
@@ -50,7 +54,7 @@ func (c *cli) runDiscardTopic(ctx context.Context, outboxName string) error {
 	case c.flags.noPayloads:
 		err = fmt.Errorf("%w; --save writes whole messages, so it can't be combined with --no-payloads", errRefused)
 	default:
-		err = d.selectAndSave(ctx, c.flags.savePath)
+		err = d.selectAndSave(ctx)
 	}
 	if err != nil {
 		return err
@@ -81,8 +85,7 @@ func (d *topicDiscard) selectMessages(ctx context.Context, visit func(outboxes.M
 			continue
 		}
 		if selection.Waiting+selection.Delayed == 0 {
-			return fmt.Errorf("%w: the outbox has no messages for the topic %q; "+
-				`run "idempotency status" to check the spelling`,
+			return fmt.Errorf("%w: the outbox has no messages for the topic %q, which has to match exactly",
 				errRefused, d.topic)
 		}
 
@@ -91,6 +94,11 @@ func (d *topicDiscard) selectMessages(ctx context.Context, visit func(outboxes.M
 		return nil
 	}
 
+	if outboxName, isDelayed := outboxOfDelayedTable(ctx, d.store, d.outbox); isDelayed {
+		return fmt.Errorf("%w: %q is an outbox's table of delayed messages; "+
+			"to discard the topic's delayed messages along with those in the outbox, run: %s",
+			errRefused, d.outbox, discardTopicCommand(outboxName, d.topic, d.savePath))
+	}
 	if shardsErr != nil {
 		return shardsErr
 	}
@@ -100,8 +108,8 @@ func (d *topicDiscard) selectMessages(ctx context.Context, visit func(outboxes.M
 
 // selectAndSave writes the selected messages to a new file, and leaves no file if it fails. It never
 // overwrites one, which after an interrupted discard may hold the only copy of some messages.
-func (d *topicDiscard) selectAndSave(ctx context.Context, path string) error {
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) //nolint:gosec // The user names the file.
+func (d *topicDiscard) selectAndSave(ctx context.Context) error {
+	file, err := os.OpenFile(d.savePath, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) //nolint:gosec // The user names the file.
 	if errors.Is(err, os.ErrExist) {
 		return fmt.Errorf("%w: %w; --save needs the path of a file that doesn't exist yet", errRefused, err)
 	}
@@ -112,16 +120,33 @@ func (d *topicDiscard) selectAndSave(ctx context.Context, path string) error {
 	buffer := bufio.NewWriter(file)
 	array := jsonArrayWriter{out: buffer}
 	err = d.selectMessages(ctx, func(msg outboxes.Message) error {
-		return array.write(entryJSON{Kind: "outbox", Outbox: d.withTable(withDelay(msg))})
+		return saveError(array.write(entryJSON{Kind: "outbox", Outbox: d.withTable(withDelay(msg))}))
 	})
-	if err == nil {
-		err = errors.Join(array.close(), buffer.Flush(), file.Sync())
+	if err != nil {
+		return errors.Join(err, file.Close(), os.Remove(d.savePath))
 	}
 
-	if err := errors.Join(err, file.Close()); err != nil {
-		return errors.Join(err, os.Remove(path))
+	// Once a write has failed, the later steps only repeat its error.
+	if err := cmp.Or(array.close(), buffer.Flush(), file.Sync(), file.Close()); err != nil {
+		return errors.Join(fmt.Errorf("%w: %w", errRefused, saveError(err)), os.Remove(d.savePath))
 	}
 	return nil
+}
+
+func saveError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("the messages couldn't be saved: %w", err)
+}
+
+// discardTopicCommand returns the command line for a [topicDiscard]. savePath may be empty.
+func discardTopicCommand(outboxName, topic, savePath string) string {
+	flags := []string{"--topic", topic}
+	if savePath != "" {
+		flags = append(flags, "--save", savePath)
+	}
+	return display.CommandWithFlags([]string{discardOutboxName, outboxName}, flags...)
 }
 
 // withDelay puts a delayed message's due time back into its metadata, where the outbox removed it.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -79,6 +80,11 @@ type outboxMessage struct {
 // ID returns the ID under which a discard is recorded, and so the ID to search for afterwards.
 func (m outboxMessage) ID() string {
 	return cmp.Or(m.EventID, m.UUID)
+}
+
+// CopyCommand returns the command line that prints the whole message.
+func (m outboxMessage) CopyCommand() string {
+	return display.CommandWithFlags([]string{"outbox", m.Outbox, strconv.FormatInt(m.Number, 10)}, "--json")
 }
 
 type outboxList struct {

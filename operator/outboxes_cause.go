@@ -2,8 +2,7 @@ package operator
 
 import (
 	"context"
-	"fmt"
-	"regexp"
+	"strconv"
 	"sync"
 	"time"
 
@@ -17,6 +16,9 @@ const diagnoseAfter = time.Minute
 
 // diagnoseTimeout allows for the time spent watching an outbox.
 const diagnoseTimeout = 2 * sectionTimeout
+
+// suggestedSavePath is the file that suggested commands pass to --save.
+const suggestedSavePath = "discarded.json"
 
 // outboxCause says why an outbox's messages are waiting. Its values are part of status --json.
 type outboxCause string
@@ -124,12 +126,9 @@ func (o outbox) Advice() *outboxAdvice {
 	switch {
 	case o.Cause == causeFailing:
 		return &outboxAdvice{
-			Problem: "The broker isn't accepting a message for topic " + display.Line(o.Failure.Topic) + ".",
-			Fix:     failingOutboxFix,
-			Commands: []string{
-				o.discardCommand(o.Failure.Number),
-				o.discardCommand("--topic " + argumentOr(o.Failure.Topic, "TOPIC") + " --save discarded.json"),
-			},
+			Problem:  "The broker isn't accepting a message for topic " + display.Line(o.Failure.Topic) + ".",
+			Fix:      failingOutboxFix,
+			Commands: []string{o.discardCommand(), discardTopicCommand(o.Name, o.Failure.Topic, suggestedSavePath)},
 		}
 	case o.Cause == causeHung:
 		return &outboxAdvice{
@@ -140,7 +139,7 @@ func (o outbox) Advice() *outboxAdvice {
 		return &outboxAdvice{
 			Problem:  "A stored message is corrupt, so it can't be published.",
 			Fix:      corruptOutboxFix,
-			Commands: []string{o.discardCommand(o.Failure.Number)},
+			Commands: []string{o.discardCommand()},
 		}
 	case o.Cause == causeStopped && o.isFailureUnreadable:
 		return &outboxAdvice{
@@ -166,16 +165,6 @@ func (o outbox) Advice() *outboxAdvice {
 	}
 }
 
-func (o outbox) discardCommand(selection any) string {
-	return fmt.Sprintf("idempotency %s %s %v", discardOutboxName, argumentOr(o.Name, "OUTBOX"), selection)
-}
-
-var plainArgument = regexp.MustCompile(`^\w[\w.:/-]{0,254}$`)
-
-// argumentOr returns text if it's safe to paste into any shell, and placeholder otherwise.
-func argumentOr(text, placeholder string) string {
-	if plainArgument.MatchString(text) {
-		return text
-	}
-	return placeholder
+func (o outbox) discardCommand() string {
+	return display.Command(discardOutboxName, o.Name, strconv.FormatInt(o.Failure.Number, 10))
 }

@@ -123,7 +123,30 @@ func TestOutboxErrorIsShownAsText(t *testing.T) {
 		}
 		require.NotContains(t, page, "<img src")
 		require.NotContains(t, status, "\nNothing here")
-		require.Contains(t, status, "--topic TOPIC")
+	})
+}
+
+func TestOutboxCommandsCanBePasted(t *testing.T) {
+	t.Parallel()
+	withBlockedOutbox(t, "-it's $HOME", func(t *testing.T, s *site) {
+		const discardTopic = `idempotency discard-outbox idempotency_outbox --topic '-it'\''s $HOME' --save discarded.json`
+
+		prompt, err := s.answer(t, "no\n", "discard-outbox", "idempotency_outbox", "1")
+
+		require.Error(t, err)
+		require.Contains(t, prompt, "first run: idempotency outbox idempotency_outbox 1 --json\n")
+		require.Contains(t, s.run(t, "outbox", "idempotency_outbox", "1", "--json"), `"Payload"`)
+		require.Contains(t, s.run(t, "status"), discardTopic)
+		require.Contains(t, html.UnescapeString(serve(t, operator.Handler(s.Store, nil), http.MethodGet, "")), discardTopic)
+	})
+}
+
+func TestBlockedMessageHasOneNameOnThePage(t *testing.T) {
+	t.Parallel()
+	withBlockedOutbox(t, "labels", func(t *testing.T, s *site) {
+		page := serve(t, operator.Handler(s.Store, nil), http.MethodGet, "")
+
+		require.Regexp(t, `(?s)Message 1</a> first failed.*First in line: <a [^>]*>message 1</a>.*, with (UUID|event ID) `, page)
 	})
 }
 

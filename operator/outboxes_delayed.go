@@ -1,8 +1,10 @@
 package operator
 
 import (
+	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
@@ -67,6 +69,28 @@ func (l *lists) DelayWarnings() []advice {
 		warnings = append(warnings, unreadableDelayedAdvice)
 	}
 	return warnings
+}
+
+// outboxOfDelayedTable returns the outbox whose table of delayed messages has the given name. The
+// status command lists such tables too, so they're easily mistaken for outboxes.
+func outboxOfDelayedTable(ctx context.Context, store Store, name string) (outboxName string, found bool) {
+	outboxName, hasSuffix := strings.CutSuffix(name, migrations.DelayedSuffix)
+	if !hasSuffix {
+		return "", false
+	}
+
+	// The result only improves a refusal, so errors don't matter.
+	databases, _ := databasesOf(ctx, store, allShards)
+	for _, db := range databases {
+		table, isInShard := strings.CutPrefix(outboxName, shardPrefix(db))
+		if !isInShard {
+			continue
+		}
+		if hasTable, _ := db.Outboxes.HasDelayedTable(ctx, table); hasTable {
+			return outboxName, true
+		}
+	}
+	return "", false
 }
 
 func isOverdue(delayed *idempotency.DelayedStats) bool {

@@ -85,7 +85,7 @@ func TestFailedLookupsMentionDelayedMessages(t *testing.T) {
 	s.Exec(t, "drop table idempotency_broken_outbox")
 
 	_, err := s.answer(t, "yes\n", "discard-outbox", "idempotency_outbox_delayed", "1")
-	require.Error(t, err)
+	require.ErrorContains(t, err, "run: idempotency discard-outbox idempotency_outbox --topic TOPIC")
 	require.Regexp(t, `\nidempotency_outbox_delayed +1 delayed message`, s.run(t, "status"))
 }
 

@@ -593,8 +593,9 @@ func testRefusesMistakes(t *testing.T, s *topicService) {
 		"DISCARD --yes --topic labels --save FILE --no-payloads": "can't be combined",
 		"DISCARD --yes --topic labels --save FILE/in/no/folder":  "an existing folder",
 		"DISCARD --yes --topic labels --save /dev/null":          "a file that doesn't exist yet",
-		"DISCARD --yes --topic label --save FILE":                "no messages for the topic",
-		"DISCARD_delayed --yes --topic labels":                   "no outbox named",
+		"DISCARD --yes --topic label --save FILE":                `no messages for the topic "label", which has to match exactly`,
+		"DISCARD_delayed --yes --topic labels --save FILE":       expand.Replace("run: idempotency DISCARD --topic labels --save "),
+		"discard-outbox other_delayed --yes --topic labels":      "no outbox named",
 	} {
 		err := operator.Run(t.Context(), s.store, strings.Fields(expand.Replace(command)), strings.NewReader("no\n"), io.Discard)
 		require.ErrorContains(t, err, want, command)

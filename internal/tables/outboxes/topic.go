@@ -1,6 +1,7 @@
 package outboxes
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -48,6 +49,12 @@ type Selection struct {
 
 	// lastDelayed is the number of the last selected message in the delayed table.
 	lastDelayed int64
+}
+
+// HasDelayedTable reports whether the named outbox exists and has a table of delayed messages.
+func (t *Tables) HasDelayedTable(ctx context.Context, name string) (bool, error) {
+	box, found, err := t.findByName(ctx, name)
+	return found && box.delayed != nil, err
 }
 
 // SelectTopic finds a topic's messages in the named outbox and its delayed table, and passes each
@@ -149,7 +156,8 @@ func (s *Selection) eachBatch(ctx context.Context, do func(messageTable, numberR
 // just as the forwarder does. A comparison in SQL would depend on collations and JSON escapes, and
 // would fail on a corrupt envelope.
 func (s *Selection) readTopic(ctx context.Context, table messageTable, batch numberRange, visit func(Message) error) error {
-	return s.boxes.readBatch(ctx, table, table.readRange, []any{batch.after, batch.last}, func(row *sql.Rows) error {
+	var visitErr error
+	readErr := s.boxes.readBatch(ctx, table, table.readRange, []any{batch.after, batch.last}, func(row *sql.Rows) error {
 		var msg Message
 		var storedTime any
 		var stored []byte
@@ -171,8 +179,12 @@ func (s *Selection) readTopic(ctx context.Context, table messageTable, batch num
 		if err := timestamp.Scan(storedTime); err != nil {
 			return err
 		}
-		return visit(msg)
+		visitErr = visit(msg)
+		return visitErr
 	})
+
+	// readErr would blame the database for visit's failure.
+	return cmp.Or(visitErr, readErr)
 }
 
 // hashContent hashes the decoded envelope, since a move to a jsonb column changes the stored bytes.
