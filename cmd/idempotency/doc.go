@@ -31,6 +31,7 @@
 // # Migrations
 //
 // Run "idempotency migrate" to create or upgrade the tables. No other command changes the schema.
+// It doesn't cover an outbox's tables, which need outbox.Migrate or a migration file.
 //
 // If you use golang-migrate or goose, add the library's migrations to your migrations directory
 // instead. This doesn't need a database connection:

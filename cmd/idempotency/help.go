@@ -14,7 +14,7 @@ import (
 //nolint:gosec // The passwords are examples.
 const usage = `
   Set up the database:
-  migrate                         create or upgrade the library's tables
+  migrate                         create or upgrade the library's tables, except for outboxes
   write-migrations DIALECT DIR    write migration files for golang-migrate or goose (no database needed);
                                   DIALECT is postgres, mysql or sqlite; add --outbox[=NAME] to include an outbox,
                                   and --delays to include the table for its delayed messages
@@ -38,6 +38,9 @@ var commandHelps = map[string]string{
 
 Create or upgrade the library's tables in the database at DATABASE_URL. It's safe to run this
 command more than once.
+
+It doesn't create or upgrade an outbox's tables. For those, call outbox.Migrate, or use
+"idempotency write-migrations" with --outbox.
 
 Example:
   DATABASE_URL=postgres://localhost/shop idempotency migrate`,

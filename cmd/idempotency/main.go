@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"regexp"
 	"strings"
 	"time"
 
@@ -62,7 +63,7 @@ func run(ctx context.Context, args []string, in io.Reader, out io.Writer) error 
 	}
 }
 
-// migrate creates or upgrades the library's tables. That can take a long time, so there's no
+// migrate creates or upgrades the store's tables. That can take a long time, so there's no
 // timeout.
 func migrate(ctx context.Context, config storeConfig, out io.Writer) error {
 	// Opening the store runs the migrations, so the store itself isn't needed.
@@ -73,7 +74,10 @@ func migrate(ctx context.Context, config storeConfig, out io.Writer) error {
 	}
 	defer closeStore()
 
-	fmt.Fprintln(out, "The tables are up to date.")
+	// Only the service knows whether it has outboxes, and what they're called.
+	fmt.Fprintln(out, "The store's tables are up to date. This command doesn't create or upgrade an outbox's tables.")
+	fmt.Fprintln(out, "If your service has an outbox, call outbox.Migrate, or add --outbox when you write migration files.")
+	fmt.Fprintln(out, "For details, run: idempotency help write-migrations")
 	return nil
 }
 
@@ -98,10 +102,15 @@ func runOperatorCommand(ctx context.Context, config storeConfig, args []string, 
 	return operator.Run(ctx, store, args, in, out)
 }
 
-// errorText adapts an error to the CLI. Where the library recommends calling its Migrate function,
-// the text names the equivalent command.
+// libraryPrefixes matches the library's name only where an error can begin, because a host, a file
+// or a database may have that name too.
+var libraryPrefixes = regexp.MustCompile(`(^|[:;] |\n)(?:idempotency: )+`)
+
+// errorText adapts an error to the CLI, which prints its own name first. Where the library
+// recommends calling its Migrate function, the text names the equivalent command.
 func errorText(err error) string {
-	return strings.Replace(err.Error(), "run Migrate", "run idempotency migrate", 1)
+	text := libraryPrefixes.ReplaceAllString(err.Error(), "$1")
+	return strings.Replace(text, "run Migrate", "run idempotency migrate", 1)
 }
 
 // reraiseInterrupt kills the process with SIGINT, and returns only if it can't send the signal. A
