@@ -2,6 +2,7 @@ package kafkamessage
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"runtime"
 	"time"
@@ -238,6 +239,8 @@ func (a *assignment) maintain() {
 const (
 	keyBlockedLog = "kafkamessage: an event keeps failing or is still running; " +
 		"events with other ordering keys are still being processed"
+	noProgressLog = "kafkamessage: an event keeps failing or is still running; " +
+		"no other event in its partition has finished in the last minute"
 	partitionBlockedLog = "kafkamessage: the partition is blocked by an event that keeps failing or is still running; " +
 		"use parking or a PoisonQueue to move failed events out of the way"
 )
@@ -250,11 +253,19 @@ func (a *assignment) logDelay() {
 		return
 	}
 
-	text := keyBlockedLog
-	if !a.scheduler.hasRoom() {
+	var text string
+	switch {
+	case !a.scheduler.hasRoom():
 		text = partitionBlockedLog
+	case a.scheduler.hasFinishedWithin(minLoggedDelay):
+		text = keyBlockedLog
+	default:
+		// Either no other events have arrived, or they're waiting too, as in a database outage.
+		text = noProgressLog
 	}
-	a.logger.Error(text, nil, watermill.LogFields{"offset": offset, "since": delay.Round(time.Second).String()})
+
+	err := errors.New("the event hasn't been acked")
+	a.logger.Error(text, err, watermill.LogFields{"offset": offset, "since": delay.Round(time.Second).String()})
 }
 
 // waitForDeliveries gives running handlers the grace period to finish, and marks their offsets as

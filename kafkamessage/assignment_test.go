@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -232,9 +233,36 @@ func TestOthersWaitAfterAnHourBehindAnEvent(t *testing.T) {
 		}
 		require.Equal(t, 11, others)
 		require.Zero(t, f.marked)
-		require.True(t, f.logger.Has(watermill.CapturedMessage{
-			Level: watermill.ErrorLogLevel, Msg: partitionBlockedLog, Fields: watermill.LogFields{"partition": int32(0), "offset": int64(0), "since": "1h5m0s"},
-		}), "%v", f.logger.Captured()[watermill.ErrorLogLevel])
+		lines := f.logger.Captured()[watermill.ErrorLogLevel]
+		i := slices.IndexFunc(lines, func(line watermill.CapturedMessage) bool { return line.Fields["since"] == "1h5m0s" })
+		require.NotEqual(t, -1, i, "%v", lines)
+		require.Equal(t, partitionBlockedLog, lines[i].Msg)
+		require.Equal(t, watermill.LogFields{"partition": int32(0), "offset": int64(0), "since": "1h5m0s"}, lines[i].Fields)
+	})
+}
+
+// During a database outage, the middleware holds the events of all keys.
+func TestLogSaysThatOtherKeysAreProcessedOnlyIfTheyAre(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f, end := consume(t, 4, kafka.DefaultMarshaler{})
+		f.publish(0, "a")
+		<-f.messages
+		f.publish(1, "b")
+		other := <-f.messages
+
+		<-time.After(90 * time.Second)
+		other.Ack()
+		<-time.After(2 * time.Minute)
+		end()
+		<-time.After(2 * gracePeriod)
+
+		var texts []string
+		for _, line := range f.logger.Captured()[watermill.ErrorLogLevel] {
+			require.Error(t, line.Err)
+			texts = append(texts, line.Msg)
+		}
+		require.Equal(t, []string{noProgressLog, keyBlockedLog, noProgressLog}, texts)
 	})
 }
 

@@ -201,6 +201,7 @@ func (t *topic) awaitCommitted(offset int64) {
 // logged returns the errors that contain the text. The subscribers must be closed.
 func (t *topic) logged(text string) (found []watermill.CapturedMessage) {
 	for _, line := range t.logger.Captured()[watermill.ErrorLogLevel] {
+		require.Error(t, line.Err, "Watermill's loggers would print <nil> after %q", line.Msg)
 		if strings.Contains(fmt.Sprint(line.Msg, line.Err), text) {
 			found = append(found, line)
 		}

@@ -163,7 +163,7 @@ func (m *member) watchForExpulsion(session sarama.ConsumerGroupSession) chan str
 
 		if m.isExpelled(session) {
 			m.sub.logger.Error("kafkamessage: Kafka removed this consumer from its group after missed heartbeats; "+
-				"canceling its running handlers", nil, nil)
+				"canceling its running handlers", errors.New("the consumer's session has expired"), nil)
 			close(expelled)
 		}
 	})

@@ -168,6 +168,6 @@ func reportSharedGroup(ctx context.Context, logger watermill.LoggerAdapter) {
 	if !isAlreadyLogged {
 		logger.Error("kafkamessage: two handlers read this topic in one consumer group, "+
 			"so each gets only a part of the events; give each handler a subscriber with its own ConsumerGroup",
-			nil, nil)
+			errors.New("the consumer group already has a subscription to this topic in this process"), nil)
 	}
 }

@@ -119,14 +119,15 @@ func (a *assignment) resetToOldest(saved *checkpoint) error {
 
 	case saved.offset < oldest:
 		fields["events"] = saved.unfinishedBefore(oldest)
+		err := fmt.Errorf("the partition no longer has offset %d", saved.offset)
 		a.logger.Error("kafkamessage: Kafka deleted events before they were processed; "+
-			"republish them and increase the topic's retention", nil, fields)
+			"republish them and increase the topic's retention", err, fields)
 
 	default:
 		fields["committed"] = saved.offset
+		err := fmt.Errorf("the partition hasn't reached offset %d", saved.offset)
 		a.logger.Error("kafkamessage: the group's committed offset is past the end of the partition; "+
-			"starting from the oldest event",
-			nil, fields)
+			"starting from the oldest event", err, fields)
 		*saved = checkpoint{topic: saved.topic} // start over, since advance can't move backward
 	}
 

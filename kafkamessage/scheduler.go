@@ -82,6 +82,9 @@ type scheduler struct {
 	// windowMovedAt is when the window's first event became the first.
 	windowMovedAt time.Time
 
+	// lastFinishedAt is when an event last finished.
+	lastFinishedAt time.Time
+
 	// lastOffset is the offset of the last record that was added or skipped. Only the assignment's
 	// goroutine writes it, so that goroutine may read it without holding mu.
 	lastOffset int64
@@ -187,6 +190,14 @@ func (s *scheduler) oldestUnfinished() (offset int64, delay time.Duration) {
 	return s.window[0].offset, time.Since(s.windowMovedAt)
 }
 
+// hasFinishedWithin reports whether any event has finished in the last period.
+func (s *scheduler) hasFinishedWithin(period time.Duration) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	return time.Since(s.lastFinishedAt) < period
+}
+
 // isBusy reports whether any event is in progress.
 func (s *scheduler) isBusy() bool {
 	s.mu.Lock()
@@ -287,6 +298,7 @@ func (s *scheduler) finishLocked(entry *queueEntry) {
 	}
 
 	entry.setFinished()
+	s.lastFinishedAt = time.Now()
 	s.hasProgress.Store(true)
 	s.checkpoint.finish(entry.offset)
 

@@ -85,7 +85,8 @@ func (w *topicWatcher) endSessionWhenChanged(ctx context.Context, initial topicI
 
 		if current != initial {
 			w.sub.logger.Error("kafkamessage: the topic was deleted and recreated; "+
-				"republish any events from the old topic that weren't processed", nil, nil)
+				"republish any events from the old topic that weren't processed",
+				errors.New("the topic's identity has changed"), nil)
 			w.endSession()
 			return
 		}
