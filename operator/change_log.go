@@ -14,7 +14,10 @@ func logChange(ctx context.Context, store Store, user string, req changeRequest,
 	}
 
 	// "of" is the handler, call or outbox that the target belongs to, as in the web UI's URLs.
-	args := []any{"user", user, "action", req.ActionName, "of", req.Owner, "id", req.ID, "error", err}
+	args := []any{"user", user, "action", req.ActionName, "of", req.Owner, "id", req.ID}
+	if err != nil {
+		args = append(args, "error", err)
+	}
 	if actions[req.ActionName].ownerIsHandler() {
 		args = append(args, "subscriber", req.Owner)
 	}

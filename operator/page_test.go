@@ -123,7 +123,7 @@ func TestPageLogsChanges(t *testing.T) { //nolint:paralleltest // Parallel tests
 	require.Equal(t, http.StatusConflict, code)
 	require.Contains(t, body, "that item wasn&#39;t found")
 
-	require.Contains(t, strings.Join(log.All()[before:], ""), "user=ann action=forget of=shipping id=order/1 error=<nil>")
+	require.Contains(t, strings.Join(log.All()[before:], ""), "user=ann action=forget of=shipping id=order/1 subscriber=shipping")
 }
 
 func TestWithLogger(t *testing.T) {

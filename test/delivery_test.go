@@ -325,7 +325,7 @@ func TestDelivery(t *testing.T) {
 
 		require.Same(t, errPaper, err)
 		require.Equal(t, []string{
-			"error: message acked before its transaction committed; a crash or rollback would lose the event, so remove middleware.InstantAck and any calls to msg.Ack, and let the router ack: <nil>",
+			"error: message acked before its transaction committed; a crash or rollback would lose the event, so remove middleware.InstantAck and any calls to msg.Ack, and let the router ack: message acked before its transaction committed",
 			"error: event lost, because its message was acked before it was processed; remove middleware.InstantAck: out of paper",
 		}, b.logs.All())
 	})

@@ -280,7 +280,7 @@ func TestInstall(t *testing.T) {
 
 		b.Install(r.Router)
 
-		require.Equal(t, []string{"error: Install has no effect after router.Run; call Install before starting the router: <nil>"}, b.logs.All())
+		require.Equal(t, []string{"error: Install has no effect after router.Run; call Install before starting the router: Install has no effect after router.Run"}, b.logs.All())
 	})
 
 	inBubble(t, "PassesMessagesOfTheForwarder", func(t *testing.T) {

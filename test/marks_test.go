@@ -224,5 +224,6 @@ func TestManyFailuresInARowPointToTheMarks(t *testing.T) {
 		require.Zero(t, hintsAfter("healthy", 1, nil))
 		require.Zero(t, hintsAfter("few", 9, errCarrier))
 		require.Equal(t, 1, hintsAfter("many", 30, errCarrier))
+		require.Len(t, b.logs.With("many events fail in a row", errCarrier.Error()), 1)
 	})
 }

@@ -116,7 +116,7 @@ func TestHold(t *testing.T) {
 			require.False(t, msg.Ack(), "it is nacked")
 		}
 		require.Equal(t, []string{
-			"error: messages wait for a correct setup: idempotency: no transaction in context of type fmt.Stringer; this store's transactions have type *idempotencytest.MemTx",
+			"error: messages wait for a correct setup: no transaction in context of type fmt.Stringer; this store's transactions have type *idempotencytest.MemTx",
 		}, b.logs.All())
 	})
 

@@ -123,7 +123,7 @@ func customFingerprint(msg *message.Message, contentFunc func(*message.Message) 
 		// without one would cause a corrected version of the event to be silently skipped as a
 		// duplicate.
 		fallback := append([]byte{kindCustom}, contentDigest(msg, msg.Payload)...)
-		return fallback, fmt.Errorf("idempotency: the function of WithFingerprint failed: %w", err)
+		return fallback, fmt.Errorf("idempotency: the function of WithFingerprint failed: %w", fault.WithoutPrefix(err))
 	}
 
 	hash := sha256.Sum256(content)

@@ -29,7 +29,7 @@ func cutMiddle(text string) string {
 	return strings.ToValidUTF8(head+gap+tail, "")
 }
 
-// shortError truncates the message of an error that exceeds [limits.MaxErrorText].
+// shortError leaves out part of an error's message.
 type shortError struct {
 	text  string
 	cause error

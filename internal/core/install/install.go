@@ -123,7 +123,7 @@ func (i *Installer) Install(router *message.Router, handlers ...string) {
 
 	router.AddPlugin(func(router *message.Router) error {
 		if err := i.setUpRouter(router, handlers); err != nil {
-			return fmt.Errorf("idempotency: Install: %w", err)
+			return fmt.Errorf("idempotency: Install: %w", fault.WithoutPrefix(err))
 		}
 		return nil
 	})

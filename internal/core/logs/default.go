@@ -34,5 +34,5 @@ func (l *defaultLogger) With(fields watermill.LogFields) watermill.LoggerAdapter
 }
 
 func (l *defaultLogger) current() watermill.LoggerAdapter {
-	return watermill.NewSlogLogger(To(nil)).With(l.fields)
+	return Tidy(watermill.NewSlogLogger(To(nil)).With(l.fields))
 }

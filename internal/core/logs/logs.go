@@ -13,13 +13,14 @@ import (
 )
 
 // To returns a [slog.Logger] that writes to logger, with warnings downgraded to Info. If logger is
-// nil, it returns the default logger. Don't cache the result, because the program may replace the
-// default later.
+// nil, it writes to the default logger. Don't cache the result, because the program may replace
+// the default later.
 func To(logger watermill.LoggerAdapter) *slog.Logger {
 	if logger == nil {
-		return slog.Default() //nolint:forbidigo // All other code gets the default logger from here.
+		handler := slog.Default().Handler() //nolint:forbidigo // All other code gets the default logger from here.
+		return slog.New(tidyHandler{Handler: handler})
 	}
-	return slog.New(watermillHandler{logger: logger})
+	return slog.New(tidyHandler{Handler: watermillHandler{logger: Tidy(logger)}})
 }
 
 // loggerKey is the context key for the logger passed to the middleware's WithLogger. The root

@@ -86,7 +86,7 @@ func describeGroup(group []hold, now time.Time) string {
 	waited := now.Sub(oldest.since).Truncate(time.Second)
 
 	// Collapse whitespace, because errors from pgx and from panics span several lines.
-	words := strings.Fields(fault.Shorten(latest.err).Error())
+	words := strings.Fields(fault.Shorten(fault.WithoutPrefix(latest.err)).Error())
 	cause := strings.Join(words, " ")
 
 	return fmt.Sprintf("idempotency: %s has been holding %s since %s (%v), waiting for %s; last error: %s",

@@ -27,7 +27,7 @@ func (l *Listener) checkFailureStreak(handler *handlerState, result event.Result
 		const line = "idempotency: many events fail in a row; " +
 			"have the handler return idempotency.Unavailable(err) if a service it depends on is down, " +
 			"or idempotency.Permanent(err) if no retry can help"
-		l.Logger.Error(line, nil, watermill.LogFields{"handler": result.Handler, "subscriber": result.SubscriberID})
+		l.Logger.Error(line, result.Err, watermill.LogFields{"handler": result.Handler, "subscriber": result.SubscriberID})
 	}
 }
 

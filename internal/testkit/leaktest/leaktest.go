@@ -2,24 +2,28 @@
 package leaktest
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
 // grace is how long goroutines may take to end. goleak alone waits less than half a second, and closed clients of pgx and Redis sleep
 // for longer. It is shorter than the patience of other waits, so that a goroutine that only a timeout ends still counts as a leak.
 const grace = 10 * time.Second
 
-// Main runs the tests, and then waits for their goroutines to end. Call it from TestMain.
+// Main runs the tests, and then waits for their goroutines to end. It also checks the lines that they logged. Call it
+// from TestMain.
 func Main(m *testing.M, ignored ...goleak.Option) {
 	if m.Run() != 0 {
 		return
 	}
-	if err := find(ignored...); err != nil {
+	if err := errors.Join(find(ignored...), logtest.CheckTidy()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}

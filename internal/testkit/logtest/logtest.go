@@ -35,6 +35,8 @@ func (l *Log) Logger() watermill.LoggerAdapter { return watermill.NewSlogLogger(
 
 // Write records a line.
 func (l *Log) Write(line []byte) (int, error) {
+	noteIfUntidy(string(line))
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch text := string(line); {
