@@ -7,6 +7,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
+// filePlaceholder stands for a file that the user has yet to write.
+const filePlaceholder = "FILE"
+
 // correctAction replaces a parked event's payload. The CLI and the web UI get the new payload in
 // different ways, so each sets and validates it on the prepared [correction] before executing the
 // change.
@@ -36,14 +39,21 @@ func prepareCorrect(ctx context.Context, store Store, c *change) error {
 	if err != nil {
 		return err
 	}
-	c.Correction = &correction{before: payload}
+	c.Correction = &correction{before: payload, args: correctArgs(c.Parked, filePlaceholder)}
 
 	if c.Parked.EventID == "" {
 		c.Consequence = "This message has no event ID, so correcting it will only help " +
 			"if the ID is read from the payload. Enter the ID that the producer intended. " +
 			"Only this handler will see the new payload, and it will process the event after any newer ones."
 	}
+
+	c.warnOfFinalFailure(c.Parked.FinalWarning())
 	return nil
+}
+
+// correctArgs returns the CLI's arguments for correcting an event with the payload in a file.
+func correctArgs(event *parkedEvent, path string) []string {
+	return []string{correctName, event.Name, event.numberArg(), path}
 }
 
 // readCurrentPayload returns the payload that the handler would get now, which may be an earlier

@@ -27,8 +27,7 @@ var discardParkedAction = action{
 var discardGroupAction = action{
 	Question: "Discard these events?",
 	Consequence: "These events will be deleted and never processed, even in a replay. " +
-		"Any events waiting behind them will continue, and events that fail from now on aren't affected. " +
-		`This can't be undone, so to keep a copy, run "idempotency group --json" first.`,
+		"Any events waiting behind them will continue, and events that fail from now on aren't affected.",
 	Button:        "Discard events",
 	IsDestructive: true,
 
@@ -37,7 +36,7 @@ var discardGroupAction = action{
 	argsHelp:    parkedGroupArgs,
 
 	kind:    kindGroup,
-	prepare: prepareParkedGroup,
+	prepare: prepareDiscardGroup,
 	apply:   applyDiscardGroup,
 }
 
@@ -45,8 +44,7 @@ var discardGroupAction = action{
 var discardKeyAction = action{
 	Consequence: "These events will be deleted and never processed, even in a replay. " +
 		"Only the first one has been tried, so there may be nothing wrong with the others. " +
-		"Events that are parked from now on aren't affected. " +
-		`This can't be undone, so to keep a copy, run "idempotency export" first.`,
+		"Events that are parked from now on aren't affected.",
 	Button:        "Discard events",
 	IsDestructive: true,
 
@@ -65,6 +63,15 @@ func applyDiscardParked(ctx context.Context, store Store, c *change) (bool, erro
 	})
 }
 
+func prepareDiscardGroup(ctx context.Context, store Store, c *change) error {
+	if err := prepareParkedGroup(ctx, store, c); err != nil {
+		return err
+	}
+
+	c.Consequence += cannotUndoText(c.ParkedGroup.copyCommand())
+	return nil
+}
+
 func applyDiscardGroup(ctx context.Context, store Store, c *change) (bool, error) {
 	return c.updateParked(store, func(table *parking.Table) (int64, error) {
 		return table.DiscardGroup(ctx, c.execution.token)
@@ -75,6 +82,8 @@ func prepareDiscardKey(ctx context.Context, store Store, c *change) error {
 	if err := prepareParkedEvent(ctx, store, c); err != nil {
 		return err
 	}
+
+	c.Consequence += cannotUndoText(display.Command("export", c.Parked.Name))
 
 	return withParking(store, func(table *parking.Table) error {
 		// withParking ignores the error if the role loses access to the table. The change then goes
@@ -96,4 +105,8 @@ func applyDiscardKey(ctx context.Context, store Store, c *change) (bool, error) 
 	// Losing access to the parking table isn't reported as an error. If nothing was discarded by
 	// then, changed is false, and the user is told that the target has changed.
 	return changed, ignoreUnsupported(err)
+}
+
+func cannotUndoText(copyCommand string) string {
+	return ` This can't be undone, so to keep a copy, run "` + copyCommand + `" first.`
 }

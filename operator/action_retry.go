@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -34,7 +35,7 @@ var retryGroupAction = action{
 	argsHelp:    parkedGroupArgs,
 
 	kind:    kindGroup,
-	prepare: prepareParkedGroup,
+	prepare: prepareRetryGroup,
 	apply:   applyRetryGroup,
 }
 
@@ -62,6 +63,8 @@ func prepareRetry(ctx context.Context, store Store, c *change) error {
 		return fmt.Errorf("%w: this event is waiting behind an earlier event with the same ordering key; "+
 			"fix and retry the earlier event first", errRefused)
 	}
+
+	c.warnOfFinalFailure(c.Parked.FinalWarning())
 	return nil
 }
 
@@ -69,6 +72,15 @@ func applyRetry(ctx context.Context, store Store, c *change) (bool, error) {
 	return c.updateParked(store, func(table *parking.Table) (int64, error) {
 		return table.Retry(ctx, c.Parked.ID)
 	})
+}
+
+func prepareRetryGroup(ctx context.Context, store Store, c *change) error {
+	if err := prepareParkedGroup(ctx, store, c); err != nil {
+		return err
+	}
+
+	c.warnOfFinalFailure(c.ParkedGroup.FinalWarning())
+	return nil
 }
 
 func applyRetryGroup(ctx context.Context, store Store, c *change) (bool, error) {
@@ -94,6 +106,7 @@ func prepareRetryAll(ctx context.Context, store Store, c *change) error {
 
 	c.Parking = &stats
 	c.Owner = stats.Name
+	c.warnOfFinalFailure(finalWarning(bulkFinalRisk(stats.Stuck), display.Command("export", stats.Name)))
 	return nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -32,8 +33,7 @@ const (
 var skipAction = action{
 	Question: "Skip this event?",
 	Consequence: "This handler won't process the event, " +
-		"but any external calls that it has already made won't be undone. " +
-		`To process the event later, choose Process again (or run "idempotency forget") and resend it.`,
+		"but any external calls that it has already made won't be undone.",
 	Button:        "Skip it",
 	IsDestructive: true,
 
@@ -59,6 +59,8 @@ func prepareSkip(ctx context.Context, store Store, c *change) error {
 		return err
 	}
 	c.IsSkip = true
+	c.Consequence += ` To process the event later, choose Process again (or run "` +
+		display.Command(forgetName, c.Owner, c.ID) + `") and resend it.`
 
 	// An unknown event ID is no reason to refuse, since the crashing handler may be the event's
 	// only one. The query only decides on a caution, so its error is ignored.
@@ -113,8 +115,8 @@ func prepareSkipOfParked(ctx context.Context, store Store, c *change) error {
 	}
 	if len(events) > 1 {
 		return fmt.Errorf("%w: %d parked messages have this event ID, and skipping would drop them all; "+
-			"to remove just one, pass its number to discard-parked:%s",
-			errRefused, len(events), numberedChoices(events))
+			`to remove just one, run "%s" with its number:%s`,
+			errRefused, len(events), display.Command(discardParkedName, c.Owner, "NUMBER"), numberedChoices(events))
 	}
 	if len(events) == 0 {
 		return ignoreUnsupported(err)

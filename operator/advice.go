@@ -144,6 +144,7 @@ func parkingFullWarning(stats parking.Stats) advice {
 		More: "Until the message can be parked, it blocks the ones behind it at the broker. " +
 			"If this warning persists, fix and retry the parked events, or raise the limit that the log mentions. " +
 			"If one ordering key has a flood of events that nobody needs, " +
-			`back them up with "idempotency export" and delete them with "idempotency discard-key".`,
+			fmt.Sprintf(`back them up with "%s" and delete them with "%s".`,
+				display.Command("export", stats.Name), display.Command(discardKeyName, stats.Name, "ID")),
 	}
 }

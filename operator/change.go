@@ -77,6 +77,9 @@ type change struct {
 	// Caution is an optional warning to show before the user confirms.
 	Caution string
 
+	// finalWarning is the part of a retry's Consequence that is shown even if there's no prompt.
+	finalWarning string
+
 	// mayBeMistyped is true for a pause or skip whose IDs may not match any real handler or event.
 	mayBeMistyped bool
 

@@ -39,6 +39,11 @@ func (c *cli) confirmAndExecute(ctx context.Context, typed changeRequest, prepar
 		fmt.Fprintln(c.out, strings.TrimSpace(prepared.Caution))
 	}
 
+	// It's too late for this run, but people tend to repeat a retry until it works.
+	if c.flags.yes && prepared.finalWarning != "" {
+		fmt.Fprintln(c.out, prepared.finalWarning)
+	}
+
 	// checkConfirmation always refuses a malformed answer, so there's no point in asking.
 	if c.flags.yes || prepared.HasMalformedAnswer() {
 		return c.executeAndReport(ctx, prepared, confirmation{seenVersion: c.unpromptedVersion(prepared)})

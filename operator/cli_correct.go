@@ -22,6 +22,7 @@ func (c *cli) runCorrect(ctx context.Context, req changeRequest, path string) er
 		return err
 	}
 
+	prepared.Correction.args = correctArgs(prepared.Parked, path)
 	if c.flags.exact {
 		prepared.Correction.setExact(payload)
 	} else {

@@ -51,8 +51,8 @@ func (c *cli) showKeyTokens(ctx context.Context, table *parking.Table, events []
 			return err
 		}
 
-		fmt.Fprintf(c.out, "To delete event number %d and the %s waiting behind it, use discard-key.\n",
-			event.ID, display.Count(queue.countBehind()))
+		fmt.Fprintf(c.out, "To delete event number %d and the %s waiting behind it, run: %s\n",
+			event.ID, display.Count(queue.countBehind()), display.Command(discardKeyName, event.Name, event.numberArg()))
 		c.printField("token", queue.token)
 	}
 	return nil

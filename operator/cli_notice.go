@@ -3,9 +3,8 @@ package operator
 import (
 	"context"
 	"fmt"
-	"regexp"
-	"slices"
-	"strings"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 // reportChange tells the user about a change that has taken effect.
@@ -35,46 +34,9 @@ func cliNotice(done *change) string {
 		return done.successNotice(done.execution.events)
 	}
 
-	ids := []string{done.Owner}
+	args := []string{done.undo.command, done.Owner}
 	if done.needsID() {
-		ids = append(ids, done.ID)
+		args = append(args, done.ID)
 	}
-	return done.undo.notice + " If you made a typo, undo it with:\n  " + commandLine(done.undo.command, ids)
-}
-
-// commandLine returns a command that passes exactly these IDs when it is pasted into bash or zsh.
-// If the shell dropped a trailing space, the command would resume the real handler or delete the
-// real event's claim.
-func commandLine(command string, ids []string) string {
-	words := []string{"idempotency", command}
-	if slices.ContainsFunc(ids, func(id string) bool { return strings.HasPrefix(id, "-") }) {
-		words = append(words, "--")
-	}
-
-	for _, id := range ids {
-		words = append(words, shellQuote(id))
-	}
-	return strings.Join(words, " ")
-}
-
-var shellSafe = regexp.MustCompile(`^[\w./:@-]+$`)
-
-func shellQuote(id string) string {
-	if shellSafe.MatchString(id) {
-		return id
-	}
-	if !strings.ContainsFunc(id, isInvisible) {
-		return "'" + strings.ReplaceAll(id, "'", `'\''`) + "'"
-	}
-
-	// Invisible characters don't survive copying from a terminal, so they need escapes.
-	var escaped strings.Builder
-	for _, b := range []byte(id) {
-		if shellSafe.Match([]byte{b}) {
-			escaped.WriteByte(b)
-		} else {
-			fmt.Fprintf(&escaped, `\x%02x`, b)
-		}
-	}
-	return "$'" + escaped.String() + "'"
+	return done.undo.notice + " If you made a typo, undo it with:\n  " + display.Command(args...)
 }

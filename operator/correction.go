@@ -27,6 +27,9 @@ type correction struct {
 
 	// editorProblem describes a change that the user's editor seems to have made unasked, if any.
 	editorProblem string
+
+	// args are the arguments with which the CLI would make this correction.
+	args []string
 }
 
 // setEdited sets the new payload, allowing for what editors do to text. See [cleanEdited].
@@ -58,11 +61,19 @@ func (c *correction) validate(maxBytes int) error {
 	case c.isExact:
 		return nil
 	case c.editorProblem != "":
-		return fmt.Errorf(`%w: the new payload %s, or run "idempotency correct --exact" to save it as is`,
-			errRefused, c.editorProblem)
+		return fmt.Errorf(`%w: the new payload %s, or run "%s" to save it as is`,
+			errRefused, c.editorProblem, c.exactCommand())
 	default:
 		return c.checkStillJSON()
 	}
+}
+
+func (c *correction) exactCommand() string {
+	// Standard input can't hold both the payload and the confirmation.
+	if c.args[len(c.args)-1] == stdinPath {
+		return display.CommandWithFlags(c.args, "--exact", "--yes")
+	}
+	return display.CommandWithFlags(c.args, "--exact")
 }
 
 // checkStillJSON refuses an edit that introduces a syntax error into a JSON payload.

@@ -98,7 +98,7 @@ func TestCorrectionTellsCRLFFromAnExtraLineBreak(t *testing.T) {
 		saved, err := s.correct(t, test.old, test.file, "--yes")
 
 		require.Error(t, err, "%q", test.file)
-		require.Equal(t, test.isCRLF, strings.Contains(err.Error(), "CRLF"), "%q: %v", test.file, err)
+		require.Equal(t, test.isCRLF, strings.Contains(err.Error(), "(CRLF)"), "%q: %v", test.file, err)
 		require.Equal(t, test.isExtra, strings.Contains(err.Error(), "ends with a newline"), "%q: %v", test.file, err)
 		require.Empty(t, saved)
 	}

@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
@@ -147,6 +148,12 @@ func (e *parkedEvent) stuckAdvice() string {
 // after a database failover.
 func (e *parkedEvent) digest() string {
 	return digestValues(e.ID, e.ParkedAt.UnixNano())
+}
+
+// numberArg returns the event's number for a suggested command. With its plus sign, the number
+// can't also match an event ID that consists of digits.
+func (e *parkedEvent) numberArg() string {
+	return fmt.Sprintf("%+d", e.ID)
 }
 
 // belongsTo reports whether the event's handler has the given parking name or subscriber ID.

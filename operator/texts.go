@@ -44,8 +44,7 @@ func omittedErrors(list parked.Errors) string {
 func numberedChoices(events []parkedEvent) string {
 	var list strings.Builder
 	for _, e := range firstPage(events) {
-		// With its plus sign, the number can't also match an event ID that consists of digits.
-		fmt.Fprintf(&list, "\n  %+d  %s, %s: %s", e.ID, eventName(e.EventID), e.Label(), display.Summary(e.Error))
+		fmt.Fprintf(&list, "\n  %s  %s, %s: %s", e.numberArg(), eventName(e.EventID), e.Label(), display.Summary(e.Error))
 	}
 	return list.String()
 }

@@ -2,6 +2,7 @@ package operator
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -99,13 +100,17 @@ func (ui *webUI) route(r *http.Request, visitor visitor) view {
 	}
 
 	if actionName == correctName {
+		query := r.URL.Query()
+		command := display.Command(correctName, query.Get(paramOwner), query.Get(paramID), filePlaceholder)
+
 		if !visitor.MayCorrect {
 			return messageView(http.StatusForbidden, "Correcting events is turned off in this web UI.",
-				noCorrectionsText)
+				fmt.Sprintf(noCorrectionsFormat, command))
 		}
 		// A payload can exceed the size limit for forms, and PostFormValue would hide that error.
 		if err := r.ParseForm(); err != nil {
-			return messageView(http.StatusRequestEntityTooLarge, "Nothing was changed.", formTooLargeText)
+			return messageView(http.StatusRequestEntityTooLarge, "Nothing was changed.",
+				fmt.Sprintf(formTooLargeFormat, command))
 		}
 	}
 	return ui.serveChange(r, visitor)

@@ -15,12 +15,13 @@ const (
 	// can make it six times as large, and package http accepts forms of up to 10 MB.
 	maxFormPayloadBytes = mebibyte
 
-	noCorrectionsText = `Use "idempotency correct" instead. ` +
+	// In these two formats, %s is the CLI's command.
+	noCorrectionsFormat = `Use "%s" instead. ` +
 		"To allow corrections here, wrap the web UI in operator.WithCorrections, " +
 		"and don't use operator.WithoutPayloads."
 
-	formTooLargeText = "The form was too large or didn't arrive completely. " +
-		`Go back and copy your text into a file, then submit it with "idempotency correct".`
+	formTooLargeFormat = "The form was too large or didn't arrive completely. " +
+		`Go back and copy your text into a file, then submit it with "%s".`
 )
 
 // serveCorrection serves the payload editor. Saving takes two submissions: the first shows a diff,
@@ -91,7 +92,7 @@ func newCorrectionForm(c *correction) (*correctionForm, error) {
 
 	if !isPlainText || len(c.before) > maxFormPayloadBytes {
 		return nil, fmt.Errorf("%w: the web UI can only edit plain-text payloads of up to %d MiB; "+
-			`use "idempotency correct" instead`, errRefused, maxFormPayloadBytes/mebibyte)
+			`use "%s" instead`, errRefused, maxFormPayloadBytes/mebibyte, display.Command(c.args...))
 	}
 	return &correctionForm{correction: c}, nil
 }

@@ -101,7 +101,11 @@ func TestHangingHandlerIsLoggedWithItsEvents(t *testing.T) {
 			b.together(orders(ids...)...)
 			wait(time.Hour)
 
-			require.Len(t, b.logs.With("messages wait for their handler", want, "middleware.Timeout", "idempotency skip"), 1)
+			skip := `idempotency skip count 1"`
+			if len(ids) > 1 {
+				skip = `idempotency skip count ID"`
+			}
+			require.Len(t, b.logs.With("messages wait for their handler", want, "middleware.Timeout", skip), 1)
 		})
 	}
 }

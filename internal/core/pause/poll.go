@@ -6,6 +6,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/background"
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -51,7 +52,8 @@ func (s *Switch) refreshState(ctx context.Context, poll *background.Poll) error 
 	switch {
 	case isPaused && previous != statePaused:
 		s.beginPhase(ctx, statePaused)
-		s.logger.Info("idempotency: the handler is paused; to resume it, run: idempotency resume SUBSCRIBER", nil)
+		command := cmdline.Format("resume", s.subscriberID)
+		s.logger.Info("idempotency: the handler is paused; to resume it, run: "+command, nil)
 
 	case !isPaused && previous != stateActive:
 		s.beginPhase(ctx, stateActive)

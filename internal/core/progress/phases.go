@@ -8,6 +8,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
@@ -23,14 +24,14 @@ const (
 	PhaseCommit  fault.Reason = "COMMIT"
 )
 
-// These hints are logged when a handler hangs.
+// These hints are logged when a handler hangs. A skip command completes them.
 const (
 	timeoutHint = "add middleware.Timeout, and pass msg.Context() to every blocking call in the handler; "
 
-	hungEventHint = timeoutHint + "to skip this event, run: idempotency skip SUBSCRIBER ID"
+	hungEventHint = timeoutHint + "to skip this event, run: "
 
 	hungBatchHint = timeoutHint + "to find out which event in the batch is hanging, restart with " +
-		wait.OneByOneVariable + "=1; to skip that event, run: idempotency skip SUBSCRIBER ID"
+		wait.OneByOneVariable + "=1; to skip that event, run: "
 )
 
 // SelfWaiter is a transaction that can detect that it's blocking its own handler.
@@ -110,11 +111,12 @@ func (w *Watch) reportStall(phase fault.Reason) {
 	fields := watermill.LogFields{}
 	if phase == PhaseHandler {
 		// Handlers can hang for different reasons, so each gets its own outage and log line.
-		reason = fault.Reason(fmt.Sprintf("%s %q", phase, w.Subject.Info().SubscriberID))
+		info := w.Subject.Info()
+		reason = fault.Reason(fmt.Sprintf("%s %q", phase, info.SubscriberID))
 
-		fields["hint"] = hungEventHint
+		fields["hint"] = hungEventHint + cmdline.Format("skip", info.SubscriberID, info.EventID)
 		if len(w.Batch) > 1 {
-			fields["hint"] = hungBatchHint
+			fields["hint"] = hungBatchHint + cmdline.Format("skip", info.SubscriberID, "ID")
 		}
 	}
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -37,7 +38,7 @@ func (e *EventTx) Withdraw(ctx context.Context, store ClaimStore) error {
 
 	for len(e.committedClaims) > 0 {
 		if err := e.forgetOwnClaim(ctx, store, e.committedClaims[0]); err != nil {
-			return notForgottenError(err)
+			return notForgottenError(e.committedClaims[0], err)
 		}
 		e.committedClaims = e.committedClaims[1:]
 	}
@@ -96,13 +97,14 @@ func (e *EventTx) forgetOwnClaim(ctx context.Context, store ClaimStore, key idem
 	return err
 }
 
-func notForgottenError(cause error) error {
+func notForgottenError(key idempotency.Key, cause error) error {
 	isLasting := sqlstate.IsDenied(cause) || sqlstate.IsRowRejected(cause)
 	if !isLasting {
 		cause = fmt.Errorf("%w: %w", fault.ErrUnsettled, cause)
 	}
 
 	return fmt.Errorf("%w: the event counts as processed because its claim couldn't be deleted; "+
-		"call Forget or run idempotency forget before replaying the event, or it will be skipped as a duplicate: %w",
-		idempotency.ErrTxEnded, cause)
+		"call Forget or run idempotency forget before replaying the event, or it will be skipped as a duplicate "+
+		"(the full command is: %s): %w",
+		idempotency.ErrTxEnded, cmdline.Format("forget", key.SubscriberID, key.EventID), cause)
 }

@@ -139,6 +139,7 @@ func testEarlyCommitAndOutage(t *testing.T, open Open) {
 
 			require.ErrorIs(t, err, fault.ErrHalfDone)
 			require.ErrorContains(t, err, "call Forget or run idempotency forget before replaying")
+			require.Regexp(t, `the full command is: idempotency forget \S+ \S+\)`, err.Error())
 
 			e.execute(t, "drop trigger fail on {schema}.idempotency_claim")
 			e.requireHalfDone(t, e.deliver(t.Context(), nil))
