@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // heldFromTheStart has the time at which the clock of a bubble begins.
@@ -321,3 +322,26 @@ func TestHealth(t *testing.T) {
 type hangingLogger struct{ watermill.NopLogger }
 
 func (hangingLogger) Error(string, error, watermill.LogFields) { <-time.After(time.Hour) }
+
+func TestErrorHasThePrefixOnce(t *testing.T) {
+	t.Parallel()
+	storeErr := tables.WrapError("claim", tables.WrapError("connect", errDown))
+	require.EqualError(t, storeErr, "idempotency: claim: connect: database is down")
+
+	err := &idempotency.Error{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}, Err: storeErr}
+	require.EqualError(t, err, `idempotency: event "shipping/1": claim: connect: database is down`)
+	require.ErrorIs(t, err, errDown)
+
+	inBubble(t, "DuringAnOutage", func(t *testing.T) {
+		b, fail := setup(t, subscriber), failsFor(time.Minute, storeErr)
+		b.store.claim = func(context.Context, idempotency.Claim) error { return fail() }
+
+		b.deliverAside(t.Context(), handlerOf(func() error { return nil }))
+		wait(30 * time.Second)
+
+		require.ErrorContains(t, b.Health(), "last error: claim: connect: database is down")
+		require.Equal(t, []string{"error: messages wait for the database or another service: claim: connect: database is down"},
+			b.logs.With("messages wait for"))
+		wait(time.Hour)
+	})
+}
