@@ -53,6 +53,14 @@ func prepareForget(ctx context.Context, store Store, c *change) error {
 		c.Consequence = "This event was discarded or skipped, so there are no writes to undo. " +
 			"The handler will process it the next time it's delivered, after any newer events. " +
 			"External calls that the handler has already made for it won't be repeated."
+		return nil
+	}
+
+	// The audit log is best effort, so the question does without it after an error.
+	failures, _ := findFinalFailures(ctx, store, []*idempotency.Record{c.Record})
+	if len(failures) > 0 {
+		c.Consequence = "This event failed permanently, so the handler's writes were rolled back. " +
+			"The handler will process it the next time it's delivered, after any newer events. " + undoCallbackAdvice
 	}
 	return nil
 }

@@ -87,9 +87,18 @@ func (c *cli) printsJSON(command string) bool {
 
 // dispatch runs the read-only commands, and passes everything else to [cli.dispatchChange].
 func (c *cli) dispatch(ctx context.Context, command string, args []string) error {
+	// A mistyped command would otherwise be reported as a misplaced flag.
+	if !isCommand(command) {
+		return usageError(command)
+	}
+
 	discardsTopic := command == discardOutboxName && len(args) == 1 && c.flags.topic != ""
 	if !discardsTopic && (c.flags.topic != "" || c.flags.savePath != "") {
 		return errMisplacedTopic
+	}
+
+	if err := c.flags.checkFinalFailures(command, args); err != nil {
+		return err
 	}
 
 	if read, ok := readCommands[command]; ok && read.accepts(args) {
@@ -104,8 +113,7 @@ func (c *cli) dispatchChange(ctx context.Context, command string, args []string)
 	act, isAction := actions[command]
 	req := changeRequest{ActionName: command, Owner: argAt(args, 0), ID: argAt(args, 1)}
 
-	// For an unknown command or a misused read-only one, act is the zero action, which accepts no
-	// token.
+	// For a misused read-only command, act is the zero action, which accepts no token.
 	if err := c.flags.checkToken(act); err != nil {
 		return err
 	}
@@ -113,6 +121,9 @@ func (c *cli) dispatchChange(ctx context.Context, command string, args []string)
 	// An empty --since still selects runForgetSince, which refuses it as an invalid time. Anywhere
 	// else, only a nonempty value is refused.
 	if command == forgetName && c.flags.hasSince && len(args) == 1 {
+		if c.flags.finalFailures {
+			return c.runForgetFinalFailures(ctx, req.Owner)
+		}
 		return c.runForgetSince(ctx, req.Owner)
 	}
 	if c.flags.since != "" {

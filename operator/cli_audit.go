@@ -10,9 +10,19 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
-// runChanges prints a handler's audit log. It prints every record, because recovering from a
-// mistaken bulk discard takes the ID of each event.
+const changesName = "changes"
+
+// runChanges prints a handler's audit log. Without --since, it prints every record, because
+// recovering from a mistaken bulk discard takes the ID of each event.
 func (c *cli) runChanges(ctx context.Context, subscriberID string) error {
+	since, err := c.flags.optionalSince()
+	if err != nil {
+		return err
+	}
+	if c.flags.finalFailures {
+		return c.runListFinalFailures(ctx, subscriberID, since)
+	}
+
 	records, readErr := queryWithTimeout(ctx, exportTimeout, func(ctx context.Context) ([]audit.Change, error) {
 		records, err := listChanges(ctx, c.store, subscriberID, noRowLimit)
 
@@ -22,14 +32,18 @@ func (c *cli) runChanges(ctx context.Context, subscriberID string) error {
 		}
 		return nil, checkSubscriberExists(ctx, c.store, subscriberID)
 	})
+	isEmpty := len(records) == 0 && readErr == nil
+	records = filter(records, func(record audit.Change) bool { return !record.ChangedAt.Before(since) })
 
 	if c.flags.json {
 		printErr := c.printJSON(emptyIfNil(records))
 		return errors.Join(printErr, readErr)
 	}
 
-	if len(records) == 0 && readErr == nil {
+	if isEmpty {
 		fmt.Fprintln(c.out, noChangesText)
+	} else if len(records) == 0 && readErr == nil {
+		fmt.Fprintf(c.out, "No changes have been recorded since %s.\n", display.ExactTime(since))
 	}
 	printErr := c.printTables(changesTable(records))
 	return errors.Join(printErr, readErr)

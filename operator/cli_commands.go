@@ -48,7 +48,7 @@ var readCommands = map[string]readCommand{
 			return c.runParked(ctx, id)
 		},
 	},
-	"changes": {
+	changesName: {
 		idLabels: kindHandler.idLabels(),
 		run: func(ctx context.Context, c *cli, subscriberID, _ string) error {
 			return c.runChanges(ctx, subscriberID)

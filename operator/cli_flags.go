@@ -10,14 +10,15 @@ import (
 
 // cliFlags holds the values of the flags, which [helpText] describes.
 type cliFlags struct {
-	json       bool
-	yes        bool
-	exact      bool
-	noPayloads bool
-	token      string
-	since      string
-	topic      string
-	savePath   string
+	json          bool
+	yes           bool
+	exact         bool
+	noPayloads    bool
+	finalFailures bool
+	token         string
+	since         string
+	topic         string
+	savePath      string
 
 	// hasToken and hasSince are true even if the flag's value is empty, as happens when a script
 	// passes an unset variable.
@@ -69,6 +70,7 @@ func newFlagSet(flags *cliFlags) *flag.FlagSet {
 	set.BoolVar(&flags.yes, "yes", false, "")
 	set.BoolVar(&flags.exact, "exact", false, "")
 	set.BoolVar(&flags.noPayloads, "no-payloads", false, "")
+	set.BoolVar(&flags.finalFailures, "final-failures", false, "")
 	set.Func("token", "", func(value string) error {
 		flags.token = value
 		flags.hasToken = true
@@ -118,4 +120,14 @@ func (f cliFlags) checkToken(act action) error {
 		return fmt.Errorf(`%w; the token is empty, so run "idempotency parked ID" to get one`, errRefused)
 	}
 	return nil
+}
+
+// checkFinalFailures refuses a --final-failures flag that the command would ignore.
+func (f cliFlags) checkFinalFailures(command string, args []string) error {
+	forgetsSince := command == forgetName && f.hasSince && len(args) == 1
+	if !f.finalFailures || command == changesName || forgetsSince {
+		return nil
+	}
+	return fmt.Errorf("%w: --final-failures only works with changes SUBSCRIBER and forget SUBSCRIBER --since TIME",
+		errRefused)
 }

@@ -12,6 +12,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
+var errNoTables = fmt.Errorf("%w: this store doesn't give access to the library's tables; "+
+	"if it wraps another store, give it an Unwrap method", errRefused)
+
 // claimRange is the set of claims that forget --since works on: those of the events that one
 // handler has processed since a given time, in all shards.
 type claimRange struct {
@@ -43,8 +46,7 @@ func newClaimRange(ctx context.Context, store Store, subscriberID string, since 
 		return nil, err
 	}
 	if len(databases) == 0 {
-		return nil, fmt.Errorf("%w: this store doesn't give access to the library's tables; "+
-			"if it wraps another store, give it an Unwrap method", errRefused)
+		return nil, errNoTables
 	}
 
 	return &claimRange{store: store, databases: databases, subscriberID: subscriberID, since: since}, nil

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 )
 
@@ -35,6 +37,8 @@ const helpText = helpLegend + `  Inspect:
   group SUBSCRIBER GROUP          show a group listed by status; --json prints all its events and their messages
   export SUBSCRIBER               print all of a handler's parked events and their messages as JSON
   changes SUBSCRIBER              list a handler's manual changes and final failures, with their event IDs
+  changes SUBSCRIBER --final-failures
+                                  list the events that failed permanently, and which have been processed since
   outbox OUTBOX [NUMBER]          show the first message in an outbox, or the message with this number
   version                         print this program's version
 
@@ -56,6 +60,8 @@ const helpText = helpLegend + `  Inspect:
   Repair other events:
   skip SUBSCRIBER ID              never process an event, such as one that crashes or hangs your service
   forget SUBSCRIBER ID            delete an event's claim, so its next delivery is processed again (out of order)
+  forget SUBSCRIBER --since TIME --final-failures
+                                  do that for every event that has failed permanently since TIME
   dismiss SUBSCRIBER ID           remove an event from the list of failed events
   dismiss-group SUBSCRIBER GROUP  remove a group from the list of failed events
 
@@ -70,6 +76,7 @@ const helpText = helpLegend + `  Inspect:
   Flags:
   --json                          print JSON (for the commands under Inspect)
   --yes                           don't ask for confirmation
+  --since TIME                    with "changes", leave out older entries
   --token TOKEN                   with --yes, change only the events covered by a token from "group" or "parked"
   --save FILE                     with --topic, first save the messages to a new file as JSON
   --exact                         make "correct" use FILE as is, without checking its encoding or line endings
@@ -111,8 +118,25 @@ func isCommand(name string) bool {
 // usageError reports an unknown command, or a known one with the wrong number of arguments.
 func usageError(command string) error {
 	if !isCommand(command) {
-		return fmt.Errorf("unknown command %q; pass --help to list the commands", command)
+		return fmt.Errorf("unknown command %q; pass --help to list the commands%s", command, suggestCommand(command))
 	}
 	return fmt.Errorf("wrong number of arguments for %s; pass --help for details and an example\n%s",
 		command, commandHelps[command].usageLines())
+}
+
+// suggestCommand returns a line that names the commands that the user may have meant, or "".
+func suggestCommand(typed string) string {
+	names := append(slices.Sorted(maps.Keys(commandHelps)), helpName)
+
+	// A typo in "retry-all" isn't a reason to suggest "retry" too.
+	similar := filter(names, func(name string) bool {
+		return isWithinOneTypo([]rune(normalizeID(typed)), []rune(normalizeID(name)))
+	})
+	if len(similar) == 0 && typed != "" {
+		similar = filter(names, func(name string) bool { return isSimilar(typed, name) })
+	}
+	if len(similar) == 0 {
+		return ""
+	}
+	return "\nDid you mean \"" + strings.Join(similar, `" or "`) + `"?`
 }

@@ -31,14 +31,15 @@ func commandLines(lines []string) string {
 }
 
 const (
-	jsonFlagHelp       = "--json          print the result as JSON"
-	yesFlagHelp        = "--yes           don't ask for confirmation"
-	tokenFlagHelp      = "--token TOKEN   with --yes, change only the events that were there when the token was printed"
-	sinceFlagHelp      = "--since TIME    a past time with a time zone"
-	topicFlagHelp      = "--topic TOPIC   the exact name of the topic"
-	saveFlagHelp       = "--save FILE     with --topic, first save the messages to a new file as JSON"
-	exactFlagHelp      = "--exact         use FILE as is, without checking its encoding or line endings"
-	noPayloadsFlagHelp = "--no-payloads   hide message payloads, metadata, and call requests and responses"
+	jsonFlagHelp          = "--json          print the result as JSON"
+	yesFlagHelp           = "--yes           don't ask for confirmation"
+	tokenFlagHelp         = "--token TOKEN   with --yes, change only the events that were there when the token was printed"
+	sinceFlagHelp         = "--since TIME    a past time with a time zone"
+	finalFailuresFlagHelp = "--final-failures\n                  only the events whose OnFinalFailure callback has run"
+	topicFlagHelp         = "--topic TOPIC   the exact name of the topic"
+	saveFlagHelp          = "--save FILE     with --topic, first save the messages to a new file as JSON"
+	exactFlagHelp         = "--exact         use FILE as is, without checking its encoding or line endings"
+	noPayloadsFlagHelp    = "--no-payloads   hide message payloads, metadata, and call requests and responses"
 )
 
 // commandHelps has an entry for each of the [readCommands] and [actions].
@@ -81,12 +82,19 @@ to make a backup before you discard events.`,
 		flags:    []string{noPayloadsFlagHelp},
 		examples: []string{"export shipping.create-label > parked.json"},
 	},
-	"changes": {
-		usages: []string{"changes SUBSCRIBER"},
+	changesName: {
+		usages: []string{"changes SUBSCRIBER [--since TIME] [--final-failures]"},
 		description: `List a handler's manual changes and final failures from the audit log, newest first. To list changes
-to calls and outbox messages, pass '' as the subscriber ID.`,
-		flags:    []string{jsonFlagHelp},
-		examples: []string{"changes shipping.create-label"},
+to calls and outbox messages, pass '' as the subscriber ID. The list can be long after a bulk discard,
+so use --since to leave out older entries.
+
+With --final-failures, list each event that failed permanently, along with its error and its state:
+failed, forgotten (waiting for a redelivery), processed or discarded.`,
+		flags: []string{sinceFlagHelp, finalFailuresFlagHelp, jsonFlagHelp},
+		examples: []string{
+			"changes shipping.create-label",
+			"changes shipping.create-label --since 2026-03-01T09:30:00.000Z --final-failures",
+		},
 	},
 	"outbox": {
 		usages: []string{"outbox OUTBOX [NUMBER]"},
@@ -116,17 +124,21 @@ running, the pause stays in effect.`,
 		examples:    []string{"resume shipping.create-label"},
 	},
 	forgetName: {
-		usages: []string{"forget SUBSCRIBER ID", "forget SUBSCRIBER --since TIME"},
+		usages: []string{"forget SUBSCRIBER ID", "forget SUBSCRIBER --since TIME [--final-failures]"},
 		description: `Delete an event's claim, so the handler processes the event again the next time it's delivered. Undo
 the handler's earlier writes first, or they'll be applied twice. The event will run out of order,
 after any newer events. Any unpublished messages that the handler returned for it are deleted.
 
 To replay events in order, pause the handler and use --since, which deletes its claims from TIME
-onward. Follow the steps in docs/guides/recover.md.`,
-		flags: []string{sinceFlagHelp, yesFlagHelp},
+onward. Follow the steps in docs/guides/recover.md.
+
+With --final-failures, only the claims of events that failed permanently are deleted, and those
+events run out of order. Follow the steps in docs/guides/failures.md.`,
+		flags: []string{sinceFlagHelp, finalFailuresFlagHelp, yesFlagHelp},
 		examples: []string{
 			"forget shipping.create-label order-placed/O-104",
 			"forget shipping.create-label --since 2026-03-01T09:30:00.000Z",
+			"forget shipping.create-label --since 2026-03-01T09:30:00.000Z --final-failures",
 		},
 	},
 	retryName: {

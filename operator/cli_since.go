@@ -15,8 +15,8 @@ const (
 	quoteTimeHint = "if the time contains spaces, put it in quotes or write it like " + exampleTime
 )
 
-var errMisplacedSince = fmt.Errorf("%w: --since only works with forget, and can't be combined with an event ID. "+
-	"To forget a single event, leave out --since. Otherwise, %s", errRefused, quoteTimeHint)
+var errMisplacedSince = fmt.Errorf("%w: --since only works with forget and changes, "+
+	"and can't be combined with an event ID. To forget a single event, leave out --since. Otherwise, %s", errRefused, quoteTimeHint)
 
 // timeLayouts lists the formats that users are likely to paste. "{zone}" stands for each of
 // [zoneLayouts].
@@ -63,6 +63,14 @@ var zoneOffsets = map[string]string{
 // goTimeSuffix matches an offset followed by the zone name and monotonic clock reading that
 // [time.Time.String] appends. The first group is the offset.
 var goTimeSuffix = regexp.MustCompile(`( [+-]\d{4}) ([A-Za-z]{3,5}|[+-]\d+)( m=\S+)?\s*$`)
+
+// optionalSince returns the time of --since, or the zero time if the flag wasn't given.
+func (f cliFlags) optionalSince() (time.Time, error) {
+	if !f.hasSince {
+		return time.Time{}, nil
+	}
+	return parseSince(f.since)
+}
 
 // parseSince parses the value of --since. It refuses a time whose zone is missing or ambiguous. A
 // guess could be hours off, and the deleted claims would then not match the writes that the user

@@ -7,6 +7,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
@@ -17,9 +18,11 @@ const (
 	// finalFailureWindow is how long a final failure stays in the overview.
 	finalFailureWindow = 24 * time.Hour
 
-	// The overview and the search read this many of each handler's latest audit records.
+	// The overview reads this many of each handler's latest audit records.
 	overviewAuditDepth = 100
-	searchAuditDepth   = 1000
+
+	// A search looks for its text in this many of each handler's latest final failures.
+	searchAuditDepth = 1000
 
 	// finalFailuresTimeout bounds the queries for all handlers together.
 	finalFailuresTimeout = time.Second
@@ -40,9 +43,9 @@ func (r *sectionReader) readRecentFinalFailures(ctx context.Context, subscribers
 	return firstPage(filter(failures, isRecent))
 }
 
-// searchFinalFailures returns the latest final failures that mention a search text. Like the
-// overview, it skips them if another section has failed.
-func (r *sectionReader) searchFinalFailures(ctx context.Context, related relatedFilter) []audit.Change {
+// searchFinalFailures returns the latest final failures that mention a search text, unless their
+// events have been finished again. Like the overview, it skips them if another section has failed.
+func (r *sectionReader) searchFinalFailures(ctx context.Context, related relatedFilter) []finalFailure {
 	if len(r.missing) > 0 {
 		return nil
 	}
@@ -50,10 +53,44 @@ func (r *sectionReader) searchFinalFailures(ctx context.Context, related related
 	ctx, cancel := context.WithTimeout(ctx, finalFailuresTimeout)
 	defer cancel()
 
-	// The search's other sections report it if the claims can't be read.
+	// The search's other sections report it if the claims or the audit log can't be read.
 	stats, _ := r.store.Stats(ctx)
-	failures := listFinalFailures(ctx, r.store, subscribersIn(stats), searchAuditDepth)
-	return firstPage(filter(failures, related.matchesFinalFailure))
+
+	var found []finalFailure
+	for _, sub := range subscribersIn(stats) {
+		failures, _ := readFinalFailures(ctx, r.store, sub.SubscriberID, time.Time{}, searchAuditDepth)
+		found = append(found, filter(latestPerEvent(failures), related.matchesFinalFailure)...)
+	}
+	_ = loadFinalStates(ctx, r.store, found)
+
+	found = slices.DeleteFunc(found, finalFailure.isFinished)
+	slices.SortStableFunc(found, newestFailureFirst)
+	return firstPage(found)
+}
+
+// findFinalFailures returns the failures that left any of a few claims.
+func findFinalFailures(ctx context.Context, store Store, claims []*idempotency.Record) ([]finalFailure, error) {
+	var eventIDs []string
+	for _, claim := range claims {
+		eventIDs = append(eventIDs, claim.EventID)
+	}
+
+	find := func(ctx context.Context, db stores.Database) ([]audit.Change, error) {
+		return db.Audit.FindFinalFailures(ctx, eventIDs)
+	}
+	records, err := stores.Gather(ctx, store, allShards, find)
+
+	var failures []finalFailure
+	for _, claim := range claims {
+		if record := finalFailureOf(claim, records); record != nil {
+			failures = append(failures, finalFailure{Change: *record, State: finalStateFailed})
+		}
+	}
+	return failures, err
+}
+
+func newestFailureFirst(a, b finalFailure) int {
+	return newestChangeFirst(a.Change, b.Change)
 }
 
 // listFinalFailures returns the final failures that it can read, newest first. They need no action,
@@ -78,7 +115,7 @@ func isFinalFailure(record audit.Change) bool {
 func finalFailureOf(claim *idempotency.Record, records []audit.Change) *audit.Change {
 	for _, record := range records {
 		isSameEvent := record.SubscriberID == claim.SubscriberID && record.EventID == claim.EventID
-		if isSameEvent && isFinalFailure(record) && !record.ChangedAt.Before(claim.ClaimedAt) {
+		if isSameEvent && isFinalFailure(record) && finalStateOf(claim, record.ChangedAt) == finalStateFailed {
 			return &record
 		}
 	}

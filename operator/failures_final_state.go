@@ -34,6 +34,15 @@ type finalFailure struct {
 
 	// State is empty unless [loadFinalStates] could determine it.
 	State finalState `json:",omitempty"`
+
+	// claim is the event's current claim, if [loadFinalStates] found one.
+	claim locatedClaim
+}
+
+// locatedClaim is a claim along with the name of the shard that holds it.
+type locatedClaim struct {
+	*idempotency.Record
+	shard string
 }
 
 // isFinished reports whether the event is known to have been processed or discarded since.
@@ -98,8 +107,9 @@ func loadFinalStates(ctx context.Context, store Store, failures []finalFailure) 
 
 	for i := range failures {
 		key := failures[i].key()
-		if err == nil || claims[key] != nil {
-			failures[i].State = finalStateOf(claims[key], lastFailedAt[key])
+		if err == nil || claims[key].Record != nil {
+			failures[i].claim = claims[key]
+			failures[i].State = finalStateOf(claims[key].Record, lastFailedAt[key])
 		}
 	}
 	return err
@@ -108,22 +118,28 @@ func loadFinalStates(ctx context.Context, store Store, failures []finalFailure) 
 // lookUpClaims returns the claims of the events that eventIDs lists for each subscriber ID.
 func lookUpClaims(
 	ctx context.Context, store Store, eventIDs map[string][]string,
-) (map[idempotency.Key]*idempotency.Record, error) {
+) (map[idempotency.Key]locatedClaim, error) {
 	// A shard has only a few seconds for each request.
 	const eventsPerRequest = 5000
 
-	claims := make(map[idempotency.Key]*idempotency.Record)
+	claims := make(map[idempotency.Key]locatedClaim)
 	var firstErr error
 	for subscriberID, ids := range eventIDs {
 		for batch := range slices.Chunk(ids, eventsPerRequest) {
-			lookUp := func(ctx context.Context, db stores.Database) ([]*idempotency.Record, error) {
-				return db.Queries.LookupAll(ctx, subscriberID, batch)
+			lookUp := func(ctx context.Context, db stores.Database) ([]locatedClaim, error) {
+				records, err := db.Queries.LookupAll(ctx, subscriberID, batch)
+
+				var found []locatedClaim
+				for _, record := range records {
+					found = append(found, locatedClaim{Record: record, shard: db.Shard})
+				}
+				return found, err
 			}
-			records, err := stores.Gather(ctx, store, allShards, lookUp)
+			found, err := stores.Gather(ctx, store, allShards, lookUp)
 			firstErr = cmp.Or(firstErr, err)
 
-			for _, record := range records {
-				claims[record.Key] = record
+			for _, claim := range found {
+				claims[claim.Key] = claim
 			}
 		}
 	}

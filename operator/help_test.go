@@ -80,6 +80,34 @@ func TestUsageErrorsAreShort(t *testing.T) {
 	}
 }
 
+func TestMistypedCommandGetsASuggestion(t *testing.T) {
+	t.Parallel()
+	for line, want := range map[string]string{
+		"stauts":                     `Did you mean "status"?`,
+		"help stauts":                `Did you mean "status"?`,
+		"Status":                     `Did you mean "status"?`,
+		"retry_al billing":           `Did you mean "retry-all"?`,
+		"retry-parked billing 1":     `Did you mean "parked" or "retry"?`,
+		"froget billing --since now": `Did you mean "forget"?`,
+		"dance":                      "list the commands",
+	} {
+		_, err := help(t, strings.Fields(line)...)
+
+		require.Error(t, err, line)
+		require.True(t, strings.HasSuffix(err.Error(), want), err.Error())
+	}
+}
+
+// Ignoring the flag would forget more than the user asked for.
+func TestMisplacedFinalFailuresIsRefused(t *testing.T) {
+	t.Parallel()
+	for _, line := range []string{"forget billing 1", "forget billing", "retry-all billing", "status"} {
+		_, err := help(t, strings.Fields("--yes --final-failures "+line)...)
+
+		require.ErrorContains(t, err, "--final-failures only works with", line)
+	}
+}
+
 // The examples refer to things that the site doesn't have, so they may fail, but only after their
 // arguments and flags have been accepted.
 func TestExamplesInHelpAreValid(t *testing.T) {

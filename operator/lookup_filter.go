@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 )
 
 // relatedFilter selects the problems that mention a search text. It leaves out those whose ID is
@@ -23,8 +22,8 @@ func (r relatedFilter) matchesFailure(f failure) bool {
 	return f.Group == r.text || r.matches(f.EventID, f.SubscriberID, f.Error)
 }
 
-func (r relatedFilter) matchesFinalFailure(record audit.Change) bool {
-	return r.matches(record.EventID, record.SubscriberID, record.Position)
+func (r relatedFilter) matchesFinalFailure(f finalFailure) bool {
+	return r.matches(f.EventID, f.SubscriberID, f.Position)
 }
 
 func (r relatedFilter) matchesUnpublished(e idempotency.UnpublishedEvent) bool {

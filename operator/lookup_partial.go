@@ -9,7 +9,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
-	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -153,14 +152,26 @@ func (m *partialMatches) exclude(records []*idempotency.Record, calls []call) {
 	})
 }
 
-// excludeFinalFailures removes the claims that would wrongly be listed as processed. m may be nil.
-func (m *partialMatches) excludeFinalFailures(records []audit.Change) {
-	if m == nil {
-		return
+// takeFinalFailures removes the claims that would wrongly be listed as processed, and returns their
+// failures. matches may be nil.
+func (f finder) takeFinalFailures(ctx context.Context, matches *partialMatches) []finalFailure {
+	if matches == nil || len(matches.Claims.Found) == 0 {
+		return nil
 	}
 
-	m.Claims.Found = slices.DeleteFunc(m.Claims.Found, func(found search.Claim) bool {
-		claim := &idempotency.Record{Claim: idempotency.Claim{Key: found.Key}, ClaimedAt: found.ClaimedAt}
-		return finalFailureOf(claim, records) != nil
+	var claims []*idempotency.Record
+	for _, found := range matches.Claims.Found {
+		claim := idempotency.Claim{Key: found.Key, Topic: found.Topic}
+		claims = append(claims, &idempotency.Record{Claim: claim, ClaimedAt: found.ClaimedAt})
+	}
+
+	failures := readSection(ctx, f.sectionReader, "which of the matching events failed permanently",
+		func(ctx context.Context) ([]finalFailure, error) {
+			return findFinalFailures(ctx, f.store, claims)
+		})
+
+	matches.Claims.Found = slices.DeleteFunc(matches.Claims.Found, func(found search.Claim) bool {
+		return slices.ContainsFunc(failures, func(failed finalFailure) bool { return failed.key() == found.Key })
 	})
+	return failures
 }

@@ -43,6 +43,12 @@ func (f finder) search(ctx context.Context, input string) *lookupResult {
 	unfinished := f.readUnfinished(ctx, text, exact, relatedParked)
 	matches := f.readPartialMatches(ctx, text, exact, relatedCalls, time.Since(startedAt))
 
+	var finalFailures []finalFailure
+	if !exact.exists() || !matches.isEmpty() {
+		finalFailures = slices.Concat(f.takeFinalFailures(ctx, matches), f.searchFinalFailures(ctx, related))
+		slices.SortStableFunc(finalFailures, newestFailureFirst)
+	}
+
 	// Watching an outbox comes last, or it would use up the scan's time.
 	diagnoseOutboxes(ctx, problems.outboxes)
 
@@ -67,9 +73,8 @@ func (f finder) search(ctx context.Context, input string) *lookupResult {
 		},
 	}
 
-	if !exact.exists() || !matches.isEmpty() {
-		result.Lists.FinalFailures = f.searchFinalFailures(ctx, related)
-		matches.excludeFinalFailures(result.Lists.FinalFailures)
+	for _, failed := range latestPerEvent(finalFailures) {
+		result.Lists.FinalFailures = append(result.Lists.FinalFailures, failed.Change)
 	}
 	if !exact.exists() && len(problems.dropped) > 0 {
 		result.Lists.Dropped = problems.dropped

@@ -47,7 +47,7 @@ func (m *Meter) Grow(t *testing.T) {
 	} {
 		require.Empty(t, Unsent(statements, m.Sent), "add an operation that executes these statements")
 	}
-	require.Equal(t, []string{"insertChanges", "changeValues"}, Unsent(m.parts.Audit.Statements, m.Sent), "only these two are parts of a statement")
+	require.Equal(t, []string{"insertChanges", "changeValues", "findFinalFailures"}, Unsent(m.parts.Audit.Statements, m.Sent), "only these are parts of a statement")
 	stats, err := m.Stats(t.Context())
 	require.NoError(t, err)
 	require.InEpsilon(t, size, stats[0].Claims, 0.2, "the estimate is wrong")
@@ -163,6 +163,13 @@ func (m *Meter) operations(ctx context.Context) []Operation {
 		}},
 		{"LookupAll, in which each lookup may scan a small table", 4 * few, func() error {
 			return dbtest.ErrorOf(m.parts.Queries.LookupAll(ctx, "shipping", []string{"1", "104", "new"}))
+		}},
+		{"final failure, found and forgotten", 4 * few, func() error {
+			ctx := audit.WithAuthor(ctx, &audit.Author{OnSaveError: func([]audit.Subject, error) {}})
+			err := errors.Join(process(key), m.SaveFailure(ctx, idempotency.FailedEvent{Key: key, Outcome: idempotency.Processed}))
+			_, findErr := m.parts.Audit.FindFinalFailures(ctx, []string{"104", key.EventID})
+			records, lookupErr := m.parts.Queries.LookupAll(ctx, key.SubscriberID, []string{key.EventID})
+			return errors.Join(err, findErr, lookupErr, dbtest.ErrorOf(m.parts.Queries.ForgetUnchanged(ctx, records)))
 		}},
 		{"CountSince and ForgetSince", 6 * few, func() error {
 			since := time.Now()

@@ -30,6 +30,9 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"HandlersVariablesAreCaught": testHandlersVariablesAreCaught,
 		"HandlersValuesCanBeRead":    testHandlersValuesCanBeRead,
 		"EarlierCallLeavesStuck":     testEarlierCallLeavesStuck,
+		"FloodIsRecovered":           testFloodIsRecovered,
+		"ForgetKeepsNewClaims":       testForgetKeepsNewClaims,
+		"SearchFindsOldFailures":     testSearchFindsOldFailures,
 	})
 	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{
 		"SwallowedErrorIsNotFinal":       testSwallowedErrorIsNotFinal,
@@ -37,7 +40,10 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"CallbacksQueryTimeoutIsRetried": testCallbacksQueryTimeoutIsRetried,
 		"QueryTimeoutLeavesStuck":        testQueryTimeoutLeavesStuck,
 	})
-	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"NeedsNoAuditLog": testNeedsNoAuditLog})
+	drivers.Only("SQLite").Run(t, dbtest.Scenarios{
+		"NeedsNoAuditLog": testNeedsNoAuditLog,
+		"FloodOnShards":   testFloodOnShards,
+	})
 }
 
 // failInTurn returns a handler that returns each error once, and then succeeds.

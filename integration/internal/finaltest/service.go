@@ -31,11 +31,8 @@ const parkedRetries = 2
 // service is a router with an outbox and a dead-letter queue. It records the effects "OrderFailed"
 // and "dead letter" when it receives those messages.
 type service struct {
-	db    dbtest.Subject
-	store interface {
-		idempotency.Store
-		operator.Store
-	}
+	db     dbtest.Subject
+	store  store
 	exec   func(ctx context.Context, statement string) error
 	broker *gochannel.GoChannel
 	outbox *outbox.Publisher

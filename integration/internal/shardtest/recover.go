@@ -52,3 +52,31 @@ func testRecoveryOnShards(t *testing.T, s Shop) {
 	s.RequireRows(t, 2, "idempotency_claim")
 	require.Regexp(t, `(?s)resume.*forget-since.*pause.*discard`, run("changes shipping"))
 }
+
+func testForgetFinalFailuresOnShards(t *testing.T, s Shop) {
+	t.Helper()
+	run := func(line string) string {
+		var out strings.Builder
+		store := operator.WithLogger(s.Store, watermill.NopLogger{})
+		require.NoError(t, operator.Run(await.Unhurried(t.Context()), store, strings.Fields("--yes "+line), nil, &out))
+		return out.String()
+	}
+	for _, customer := range []string{LowCustomer, HighCustomer} {
+		s.Process(t, "good", customer)
+		s.Process(t, "bad", customer)
+	}
+
+	// The clock of one shard is ahead of the audit log's.
+	s.Exec(t, "update idempotency_claim set claimed_at = claimed_at + interval 1 hour where shard_key = '"+HighCustomer+"'")
+	for _, customer := range []string{LowCustomer, HighCustomer} {
+		key := idempotency.Key{SubscriberID: "shipping", EventID: "bad@" + customer}
+		require.NoError(t, s.DeleteProduced(t.Context(), []idempotency.Key{key}))
+		require.NoError(t, s.SaveFailure(t.Context(), idempotency.FailedEvent{Key: key, Outcome: idempotency.Processed, Error: "422"}))
+	}
+
+	require.NotContains(t, run("event ad@"), "processed at")
+	require.Contains(t, run("forget shipping --since 2001-01-01T00:00:00Z --final-failures"), "Deleted: 2 claims")
+	s.RequireRows(t, 2, "idempotency_claim")
+	s.Process(t, "bad", LowCustomer)
+	require.Contains(t, run("changes shipping --final-failures"), "0 still failed, 1 forgotten and waiting for a redelivery, 1 processed")
+}

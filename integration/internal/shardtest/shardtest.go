@@ -35,6 +35,7 @@ func Run(t *testing.T, open func(t *testing.T) *sql.DB) {
 		"FailuresAreBounded":                testFailuresOfShards,
 		"OperatorsFindEvents":               testOperatorsOfShards,
 		"OperatorsFindFinalFailures":        testFinalFailureOnShards,
+		"FinalFailuresAreForgotten":         testForgetFinalFailuresOnShards,
 		"SearchReachesAllShards":            testSearchOfShards,
 		"SkipIsRecorded":                    testSkipOnShards,
 		"RecoveryReachesAllShards":          testRecoveryOnShards,

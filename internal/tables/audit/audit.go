@@ -59,7 +59,8 @@ type Table struct {
 // New returns the audit log in the given tables.
 func New(t *tables.Tables) (*Table, error) {
 	placeholders := tables.Choose(t.Dialect, postgreSQLPlaceholders, mySQLPlaceholders, sqlitePlaceholders)
-	statements, err := tables.Build(t, placeholders, buildStatements)
+	build := tables.Choose(t.Dialect, buildStatements, mySQLStatements, buildStatements)
+	statements, err := tables.Build(t, placeholders, build)
 	if err != nil {
 		return nil, err
 	}
@@ -90,6 +91,22 @@ func (t *Table) ListFinalFailures(
 	limit int,
 ) ([]Change, error) {
 	return t.queryChanges(ctx, t.listFinalFailures, sanitize(subscriberID), t.tables.FormatTime(since), limit)
+}
+
+// FindFinalFailures returns all the final failures of a few events, for any subscriber and in no
+// particular order.
+func (t *Table) FindFinalFailures(ctx context.Context, eventIDs []string) ([]Change, error) {
+	if len(eventIDs) == 0 {
+		return nil, nil
+	}
+
+	var args []any
+	for _, eventID := range eventIDs {
+		args = append(args, sanitize(eventID))
+	}
+
+	list := "(?" + strings.Repeat(", ?", len(args)-1) + ")"
+	return t.queryChanges(ctx, t.findFinalFailures+tables.Numbered(list), args...)
 }
 
 // HasOld reports whether [Table.Purge] would delete anything.

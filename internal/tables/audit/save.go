@@ -3,6 +3,8 @@ package audit
 import (
 	"context"
 	"crypto/rand"
+	"database/sql"
+	"errors"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -24,7 +26,30 @@ func (t *Table) Save(ctx context.Context, author *Author, subject Subject) error
 func (t *Table) SaveFinalFailure(ctx context.Context, subscriberID, eventID, errorText string) error {
 	author := &Author{User: "OnFinalFailure", Action: FinalFailure}
 	subject := Subject{SubscriberID: subscriberID, EventID: eventID, Position: errorText}
-	return ignoreInaccessibleTable(t.Save(ctx, author, subject))
+
+	if t.claimTime == "" {
+		return ignoreInaccessibleTable(t.Save(ctx, author, subject))
+	}
+	return ignoreInaccessibleTable(t.saveAfterClaim(ctx, author, subject))
+}
+
+// saveAfterClaim is like [Table.Save], but never dates the change before its event's claim, which
+// would make the claim look like that of a later run. With Vitess or Galera, the two rows can get
+// their times from different servers' clocks.
+func (t *Table) saveAfterClaim(ctx context.Context, author *Author, subject Subject) error {
+	return t.tables.Write(ctx, func(conn tables.Conn) error {
+		var claimedAt string
+		err := conn.Scan(ctx, t.claimTime, []any{subject.SubscriberID, subject.EventID}, &claimedAt)
+		if errors.Is(err, sql.ErrNoRows) {
+			return t.insert(ctx, conn, author, []Subject{subject})
+		}
+		if err != nil {
+			return err
+		}
+
+		_, err = conn.ExecContext(ctx, t.insertNotBefore, append(rowArgs(author, subject), claimedAt)...)
+		return err
+	})
 }
 
 // Receipt is the outcome of [Table.SaveIn]. The zero value has nothing to report.
@@ -67,21 +92,26 @@ func (t *Table) insert(ctx context.Context, conn tables.Conn, author *Author, su
 	var values []string
 	var args []any
 	for _, subject := range subjects {
-		rowID := rand.Text()
 		values = append(values, t.changeValues)
-		args = append(args,
-			sanitize(subject.EventID),
-			rowID,
-			subject.SubscriberID,
-			sanitize(author.User),
-			author.Action,
-			sanitize(subject.Position),
-		)
+		args = append(args, rowArgs(author, subject)...)
 	}
 
 	statement := t.insertChanges + tables.Numbered(strings.Join(values, ", "))
 	_, err := conn.ExecContext(ctx, statement, args...)
 	return err
+}
+
+// rowArgs returns the arguments of [Statements.changeValues].
+func rowArgs(author *Author, subject Subject) []any {
+	rowID := rand.Text()
+	return []any{
+		sanitize(subject.EventID),
+		rowID,
+		subject.SubscriberID,
+		sanitize(author.User),
+		author.Action,
+		sanitize(subject.Position),
+	}
 }
 
 // sanitize makes text acceptable to every database, by truncating it and replacing NUL bytes and

@@ -20,6 +20,16 @@ type Statements struct {
 	// listFinalFailures takes a subscriber ID, the earliest time and a limit.
 	listFinalFailures string
 
+	// findFinalFailures is the start of a query, to be followed by a list of event IDs in
+	// parentheses.
+	findFinalFailures string
+
+	// claimTime takes a subscriber ID and an event ID, and returns the time of the event's claim.
+	// insertNotBefore inserts a change with that time or a later one. It takes the arguments of
+	// changeValues and the time. Only MySQL has these two statements.
+	claimTime       string
+	insertNotBefore string
+
 	// anyOldChange and purgeChanges take a subscriber ID and an age in seconds.
 	anyOldChange string
 	purgeChanges string
@@ -89,9 +99,21 @@ func buildStatements(fill tables.Filler) Statements {
 				where {ifSharded shard_key = '0' and }subscriber_id = $1 and changed_at >= {timeArg $2}
 				and action = '` + FinalFailure + `' order by changed_at desc limit $3`),
 
+		findFinalFailures: fill(selectChanges + `
+				where {ifSharded shard_key = '0' and }action = '` + FinalFailure + `' and event_id in `),
+
 		// This returns 0 or 1, and stops at the first old entry.
 		anyOldChange: fill(`select count(*) from (select id ` + fromOldChanges + " order by changed_at limit 1) oldest limit 1"),
 
 		purgeChanges: fill("delete {batchStart}" + fromOldChanges + "{batchLimit}"),
 	}
+}
+
+func mySQLStatements(fill tables.Filler) Statements {
+	s := buildStatements(fill)
+	s.claimTime = fill(`select concat(claimed_at) from {schema}idempotency_claim
+				where {onShard}subscriber_id = $1 and event_id = $2 limit 1`, "onShard")
+	s.insertNotBefore = s.insertChanges +
+		fill(`({ifSharded '0', }greatest({now}, {timeArg $7}), $1, $2, $3, $4, $5, $6)`)
+	return s
 }

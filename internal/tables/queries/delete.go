@@ -2,10 +2,13 @@ package queries
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 )
 
 const (
@@ -44,6 +47,61 @@ func (q *Queries) Forget(ctx context.Context, key idempotency.Key) (existed bool
 		return false, tables.WrapError("forget event", err)
 	}
 	return deleted > 0, nil
+}
+
+// ForgetUnchanged deletes claims that [Queries.LookupAll] has returned, and records each deletion in
+// the audit log. It keeps the claim of an event that has been claimed again since. The claims must
+// have no stored messages, and ctx must have an [audit.Author].
+//
+// It returns the number of claims deleted, even on error.
+func (q *Queries) ForgetUnchanged(ctx context.Context, records []*idempotency.Record) (int, error) {
+	// Duplicates of these events wait for the transaction, as do all handlers on SQLite.
+	const claimsPerTransaction = 100
+
+	// With a fixed order, two operators can't deadlock.
+	byEventID := func(a, b *idempotency.Record) int { return strings.Compare(a.EventID, b.EventID) }
+	records = slices.SortedFunc(slices.Values(records), byEventID)
+
+	var total int
+	for batch := range slices.Chunk(records, claimsPerTransaction) {
+		deleted, err := q.forgetUnchangedBatch(ctx, batch)
+		if err != nil {
+			return total, tables.WrapError("forget events", err)
+		}
+		total += deleted
+	}
+	return total, nil
+}
+
+func (q *Queries) forgetUnchangedBatch(ctx context.Context, batch []*idempotency.Record) (int, error) {
+	var (
+		forgotten []audit.Subject
+		receipt   audit.Receipt
+	)
+	err := q.tables.Write(ctx, func(conn tables.Conn) (err error) {
+		for _, record := range batch {
+			args := []any{record.SubscriberID, record.EventID, q.tables.FormatTime(record.ClaimedAt)}
+			deleted, err := tables.Affected(conn.ExecContext(ctx, q.forgetUnchanged, args...))
+			if err != nil {
+				return err
+			}
+			if deleted > 0 {
+				forgotten = append(forgotten, audit.Subject{SubscriberID: record.SubscriberID, EventID: record.EventID})
+			}
+		}
+		if len(forgotten) == 0 {
+			return nil
+		}
+
+		receipt, err = q.audit.SaveIn(ctx, conn, audit.AuthorFromContext(ctx), forgotten)
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+
+	receipt.ReportUnsaved()
+	return len(forgotten), nil
 }
 
 // Purge implements [idempotency.Operator]. It returns the number of claims deleted, even on error.

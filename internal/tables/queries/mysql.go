@@ -52,6 +52,9 @@ func mySQLStatements(fill tables.Filler) Statements {
 
 		forgetClaim: fill(`delete from {schema}idempotency_claim where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
 
+		forgetUnchanged: fill(`delete from {schema}idempotency_claim
+			where {onShard}subscriber_id = $1 and event_id = $2 and claimed_at = cast($3 as datetime(6))`, "onShard"),
+
 		unpublished: fill(`select subscriber_id, event_id, topic, concat(claimed_at), messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
 					(select c.topic ` + mySQLFromMessageClaim + `) as topic,

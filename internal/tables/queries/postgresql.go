@@ -72,6 +72,10 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 		forgetClaim: fill(`delete from {schema}idempotency_claim
 			where subscriber_id = ` + tables.OpaqueSubscriber + ` and event_id = $2`),
 
+		// The addition keeps the planner off the index by time, in which a whole batch has one time.
+		forgetUnchanged: fill(`delete from {schema}idempotency_claim
+			where subscriber_id = ` + tables.OpaqueSubscriber + ` and event_id = $2 and claimed_at + interval '0' = $3`),
+
 		unpublished: fill(`select subscriber_id, event_id, topic, to_json(claimed_at), messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
 					(select c.topic ` + pgFromMessageClaim + `) as topic,

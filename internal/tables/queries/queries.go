@@ -6,7 +6,8 @@
 // accumulate. The costtest package enforces the following bounds, which also cover the claims,
 // ledger and failurelog packages:
 //
-//   - A new event, a duplicate, Call.Once, Forget and DeleteProduced read only their own rows.
+//   - A new event, a duplicate, Call.Once, Forget, ForgetUnchanged and DeleteProduced read only
+//     their own rows.
 //   - LookupAll reads one claim for each event, on each shard.
 //   - Find reads a few rows for each subscriber.
 //   - OpenCalls reads the open calls. On MySQL, it reads all calls until Migrate adds their index.

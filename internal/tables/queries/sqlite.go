@@ -48,6 +48,8 @@ func sqliteStatements(fill tables.Filler) Statements {
 
 		forgetClaim: `delete from main.idempotency_claim where subscriber_id = $1 and event_id = $2`,
 
+		forgetUnchanged: `delete from main.idempotency_claim where subscriber_id = $1 and event_id = $2 and claimed_at = $3`,
+
 		unpublished: `select subscriber_id, event_id, topic, claimed_at, messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
 					(select c.topic ` + sqliteFromMessageClaim + `) as topic,

@@ -33,6 +33,10 @@ type Statements struct {
 	// forgetClaim deletes an event's claim. It takes the subscriber ID and event ID.
 	forgetClaim string
 
+	// forgetUnchanged is like forgetClaim, but keeps the claim unless it was made at the time in the
+	// third argument.
+	forgetUnchanged string
+
 	// unpublished lists events with stored messages, oldest first. It takes a subscriber ID ("" for
 	// all), a minimum age in seconds and a limit.
 	unpublished string

@@ -87,6 +87,10 @@ select subscriber_id, event_id, position, changed_by, action, to_json(changed_at
 	where subscriber_id = $1 and changed_at >= $2
 	and action = 'final-failure' order by changed_at desc limit $3;
 
+-- audit.Statements.findFinalFailures
+select subscriber_id, event_id, position, changed_by, action, to_json(changed_at) from shop.idempotency_change
+	where action = 'final-failure' and event_id in;
+
 -- audit.Statements.anyOldChange
 select count(*) from (select id from shop.idempotency_change where subscriber_id = $1 and changed_at < now() - make_interval(secs => $2) order by changed_at limit 1) oldest limit 1;
 
@@ -153,6 +157,10 @@ delete from shop.idempotency_produced_message where subscriber_id = $1 and event
 -- queries.Statements.forgetClaim
 delete from shop.idempotency_claim
 	where subscriber_id = (select $1::text) and event_id = $2;
+
+-- queries.Statements.forgetUnchanged
+delete from shop.idempotency_claim
+	where subscriber_id = (select $1::text) and event_id = $2 and claimed_at + interval '0' = $3;
 
 -- queries.Statements.unpublished
 select subscriber_id, event_id, topic, to_json(claimed_at), messages from (

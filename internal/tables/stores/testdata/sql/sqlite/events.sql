@@ -50,6 +50,10 @@ select subscriber_id, event_id, position, changed_by, action, changed_at from ma
 	where subscriber_id = $1 and changed_at >= $2
 	and action = 'final-failure' order by changed_at desc limit $3;
 
+-- audit.Statements.findFinalFailures
+select subscriber_id, event_id, position, changed_by, action, changed_at from main.idempotency_change
+	where action = 'final-failure' and event_id in;
+
 -- audit.Statements.anyOldChange
 select count(*) from (select id from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by changed_at limit 1) oldest limit 1;
 
@@ -116,6 +120,9 @@ delete from main.idempotency_produced_message where subscriber_id = $1 and event
 
 -- queries.Statements.forgetClaim
 delete from main.idempotency_claim where subscriber_id = $1 and event_id = $2;
+
+-- queries.Statements.forgetUnchanged
+delete from main.idempotency_claim where subscriber_id = $1 and event_id = $2 and claimed_at = $3;
 
 -- queries.Statements.unpublished
 select subscriber_id, event_id, topic, claimed_at, messages from (

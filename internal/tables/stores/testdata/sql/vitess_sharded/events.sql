@@ -64,6 +64,17 @@ select subscriber_id, event_id, position, changed_by, action, concat(changed_at)
 	where shard_key = '0' and subscriber_id = $1 and changed_at >= cast($2 as datetime(6))
 	and action = 'final-failure' order by changed_at desc limit $3;
 
+-- audit.Statements.findFinalFailures
+select subscriber_id, event_id, position, changed_by, action, concat(changed_at) from `shop`.idempotency_change
+	where shard_key = '0' and action = 'final-failure' and event_id in;
+
+-- audit.Statements.claimTime
+select concat(claimed_at) from `shop`.idempotency_claim
+	where shard_key = {shardKey} and subscriber_id = $1 and event_id = $2 limit 1;
+
+-- audit.Statements.insertNotBefore
+insert into `shop`.idempotency_change (shard_key, changed_at, event_id, id, subscriber_id, changed_by, action, position) values ('0', greatest(utc_timestamp(6), cast($7 as datetime(6))), $1, $2, $3, $4, $5, $6);
+
 -- audit.Statements.anyOldChange
 select count(*) from (select id from `shop`.idempotency_change where subscriber_id = $1 and changed_at < utc_timestamp(6) - interval $2 second order by changed_at limit 1) oldest limit 1;
 
@@ -133,6 +144,10 @@ delete from `shop`.idempotency_produced_message where shard_key = {shardKey} and
 
 -- queries.Statements.forgetClaim
 delete from `shop`.idempotency_claim where shard_key = {shardKey} and subscriber_id = $1 and event_id = $2;
+
+-- queries.Statements.forgetUnchanged
+delete from `shop`.idempotency_claim
+	where shard_key = {shardKey} and subscriber_id = $1 and event_id = $2 and claimed_at = cast($3 as datetime(6));
 
 -- queries.Statements.unpublished
 select subscriber_id, event_id, topic, concat(claimed_at), messages from (
