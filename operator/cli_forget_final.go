@@ -43,7 +43,8 @@ func (c *cli) runForgetFinalFailures(ctx context.Context, subscriberID string) e
 	fmt.Fprintf(c.out, "%s has %s that failed permanently since %s and can be forgotten.\n",
 		display.Line(subscriberID), display.Plural(len(failures), "event"), display.ExactTime(since))
 	if waiting := inState(all, finalStateForgotten); len(waiting) > 0 {
-		fmt.Fprintf(c.out, "Already forgotten and waiting for a redelivery: %s.\n", display.Plural(len(waiting), "event"))
+		fmt.Fprintf(c.out, "Already forgotten and waiting for a redelivery: %s.\n",
+			display.Plural(len(waiting), "event"))
 	}
 	if len(failures) == 0 {
 		return nil
@@ -90,7 +91,8 @@ func (c *cli) executeForgetFinalFailures(ctx context.Context, subscriberID strin
 	}
 
 	if deleted < len(failures) {
-		fmt.Fprintf(c.out, "Someone else has forgotten %s in the meantime.\n", display.Plural(len(failures)-deleted, "event"))
+		fmt.Fprintf(c.out, "Someone else has forgotten %s in the meantime.\n",
+			display.Plural(len(failures)-deleted, "event"))
 	}
 	return nil
 }

@@ -85,8 +85,8 @@ to make a backup before you discard events.`,
 	changesName: {
 		usages: []string{"changes SUBSCRIBER [--since TIME] [--final-failures]"},
 		description: `List a handler's manual changes and final failures from the audit log, newest first. To list changes
-to calls and outbox messages, pass '' as the subscriber ID. The list can be long after a bulk discard,
-so use --since to leave out older entries.
+to calls and outbox messages, pass '' as the subscriber ID. The list can be long after a bulk
+discard, so use --since to leave out older entries.
 
 With --final-failures, list each event that failed permanently, along with its error and its state:
 failed, forgotten (waiting for a redelivery), processed or discarded.`,

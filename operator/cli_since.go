@@ -16,7 +16,8 @@ const (
 )
 
 var errMisplacedSince = fmt.Errorf("%w: --since only works with forget and changes, "+
-	"and can't be combined with an event ID. To forget a single event, leave out --since. Otherwise, %s", errRefused, quoteTimeHint)
+	"and can't be combined with an event ID. To forget a single event, leave out --since. Otherwise, %s",
+	errRefused, quoteTimeHint)
 
 // timeLayouts lists the formats that users are likely to paste. "{zone}" stands for each of
 // [zoneLayouts].
