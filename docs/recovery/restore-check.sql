@@ -1,5 +1,5 @@
--- Counts the events in saved/claims.csv that the restored database has no claim for, and lists them in missing.csv
--- (../guides/restore.md, steps 6 and 7).
+-- Counts the events in saved/claims.csv that haven't come back, and lists them in missing.csv. Those of them that are
+-- parked or have failed are also listed in unfinished.csv (../guides/restore.md, steps 6 and 7).
 
 \set ON_ERROR_STOP on
 \ir include/settings.sql
@@ -15,14 +15,66 @@ do $$ begin
   end if;
 end $$;
 
+-- Without times.csv, every event needs a claim.
+create temporary table saved (subscriber_id text, event_id text, claimed_at timestamptz);
+\copy saved from program 'test ! -e saved/times.csv || cat saved/times.csv' csv
+
 delete from missing m using idempotency_claim c where c.subscriber_id = m.subscriber_id and c.event_id = m.event_id;
+
+-- These claims came from the backup. Step 4 imports discards with their old times, so those prove nothing.
+create temporary table restored as
+  select subscriber_id, event_id, claimed_at from saved join idempotency_claim using (subscriber_id, event_id, claimed_at)
+  where topic not like '(discarded) %';
+
+-- Cleanup deletes a handler's oldest claims first, except for those with unpublished messages. So a claim has expired
+-- if it's older than all that are left, and the backup had it. The hour allows for a transaction that committed late.
+with oldest as (
+  select subscriber_id, min(claimed_at) as claimed_at from restored r
+  where not exists (select from idempotency_produced_message p where p.subscriber_id = r.subscriber_id and p.event_id = r.event_id)
+  group by 1
+), expired as (
+  delete from missing m using saved s join oldest o using (subscriber_id)
+  where s.subscriber_id = m.subscriber_id and s.event_id = m.event_id
+    and s.claimed_at < o.claimed_at and s.claimed_at < (select max(claimed_at) from restored) - interval '1 hour'
+  returning 1
+)
+select count(*) as expired from expired \gset
+
+-- A database that was migrated by an earlier release may not have these tables.
+create temporary table parked (subscriber_id text, event_id text);
+create temporary table failed (like parked);
+do $$ begin
+  if to_regclass('idempotency_parked') is not null then
+    insert into parked select subscriber_id, event_id from idempotency_parked;
+  end if;
+  if to_regclass('idempotency_failure') is not null then
+    insert into failed select subscriber_id, event_id from idempotency_failure;
+  end if;
+end $$;
+
+-- A parked event is back only if the old database hadn't processed it either. Otherwise, its writes are still lost.
+with still_parked as (
+  delete from missing m using saved s join parked using (subscriber_id, event_id)
+  where s.subscriber_id = m.subscriber_id and s.event_id = m.event_id and s.claimed_at is null
+  returning 1
+)
+select count(*) as still_parked from still_parked \gset
+
+create temporary table unfinished as table missing intersect (table parked union table failed);
 \copy missing to missing.csv csv
+\copy unfinished to unfinished.csv csv
 
 select count(*) from missing;
 select subscriber_id, count(*) from missing group by 1 order by 1;
+select 'Missing, but parked or failed (see unfinished.csv): ' || count(*) from unfinished having count(*) > 0;
+select 'Not missing, but parked as in the old database: ' || :still_parked where :still_parked > 0;
+select 'Not missing, but past the claim retention period: ' || :expired where :expired > 0;
 
 do $$ begin
-  if exists (table missing) then
+  if exists (table missing except table unfinished) then
     raise 'events are missing, and missing.csv lists them; see step 7 in docs/guides/restore.md';
+  end if;
+  if exists (table unfinished) then
+    raise 'the events in unfinished.csv are parked or have failed, so repair them; see step 7 in docs/guides/restore.md';
   end if;
 end $$;

@@ -18,11 +18,21 @@ copy (
 \copy idempotency_change to saved/repairs.csv csv header
 
 -- These are the events that must come back. Pauses are stored in the same table as claims, but aren't events.
+-- The query is kept in a variable, because a read-only server can't create a temporary view.
 \set ON_ERROR_STOP on
+select concat(
+  format($$select subscriber_id, event_id from idempotency_claim where claimed_at >= %L and subscriber_id not like '(paus%%'$$, :'save_from'),
+  case when to_regclass('idempotency_parked') is not null then
+    $$ union select subscriber_id, event_id from idempotency_parked where event_id <> ''$$
+  end
+) as events \gset
+copy (:events) to stdout csv \g saved/claims.csv
+
+-- This file says when each of those events was processed. The time is empty for an event that is only parked.
+\set QUIET on
 copy (
-  select subscriber_id, event_id from idempotency_claim where claimed_at >= :'save_from' and subscriber_id not like '(paus%'
-  union select subscriber_id, event_id from idempotency_parked where event_id <> ''
-) to stdout csv \g saved/claims.csv
+  select subscriber_id, event_id, claimed_at from (:events) e left join idempotency_claim using (subscriber_id, event_id)
+) to stdout csv \g saved/times.csv
 
 select :'LAST_ERROR_SQLSTATE' <> '00000' as has_failed \gset
 \if :has_failed

@@ -1,0 +1,200 @@
+package incidents
+
+import (
+	"bytes"
+	"encoding/csv"
+	"os"
+	"path/filepath"
+	"regexp"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+// TestRestoreCheck gives the last step of restore.md each way in which an event can come back, or
+// fail to. The old database has processed the events a and b two hours ago, and
+// then c.
+//
+//nolint:paralleltest // The cases share a database.
+func TestRestoreCheck(t *testing.T) {
+	const (
+		oneMissing  = "1\n" + labels + "|1\n"
+		unfinished  = "Missing, but parked or failed (see unfinished.csv): 1\n"
+		stillParked = "Not missing, but parked as in the old database: "
+		expired     = "Not missing, but past the claim retention period: 1\n"
+		rewind      = "events are missing"
+		repair      = "repair them"
+	)
+	d := newDrill(t)
+
+	for _, c := range []struct {
+		name string
+		// before changes the old database, and after turns it into the restored one.
+		before, after   func()
+		output, failure string
+		// missing and unfinished are the event IDs in the files with those names.
+		missing, unfinished []string
+	}{
+		{name: "NothingIsLost", output: "0\n"},
+		{
+			name:   "EventIsLost",
+			after:  func() { d.lose("c") },
+			output: oneMissing, failure: rewind, missing: []string{"c"},
+		},
+		{
+			name:   "EventsAreStillParked",
+			before: func() { d.park(labels, "first", "behind") },
+			output: d.shownOutput("restore.md#7") + "\n",
+		},
+		{
+			name:   "ParkedEventIsProcessed",
+			before: func() { d.park(labels, "p") },
+			after:  func() { d.unparkAll(); d.deliver(labels, rightLabel, "p") },
+			output: "0\n",
+		},
+		{
+			name:   "ParkedEventIsLost",
+			before: func() { d.park(labels, "p") },
+			after:  func() { d.unparkAll(); d.park(history, "p") },
+			output: oneMissing, failure: rewind, missing: []string{"p"},
+		},
+		{
+			name:   "ParkedEventHidesNoLoss",
+			before: func() { d.park(labels, "p") },
+			after:  func() { d.lose("c") },
+			output: oneMissing + stillParked + "1\n", failure: rewind, missing: []string{"c"},
+		},
+		{
+			name:   "ProcessedEventIsParked",
+			after:  func() { d.lose("c"); d.park(labels, "c") },
+			output: oneMissing + unfinished, failure: repair, missing: []string{"c"}, unfinished: []string{"c"},
+		},
+		{
+			name:   "ProcessedEventHasFailed",
+			after:  func() { d.lose("c"); d.saveFailure("c") },
+			output: oneMissing + unfinished, failure: repair, missing: []string{"c"}, unfinished: []string{"c"},
+		},
+		{
+			name:   "EventIsParkedForLackOfAnother",
+			after:  func() { d.lose("b", "c"); d.park(labels, "c") },
+			output: "2\n" + labels + "|2\n" + unfinished, failure: rewind, missing: []string{"b", "c"}, unfinished: []string{"c"},
+		},
+		{
+			name:   "ConflictDoesNotReplaceItsOriginal",
+			before: func() { d.parkConflict("c") },
+			after:  func() { d.lose("c") },
+			output: oneMissing + unfinished, failure: repair, missing: []string{"c"}, unfinished: []string{"c"},
+		},
+		{name: "DeadLetterIsNotExpected", before: func() { d.saveFailure("dead") }, output: "0\n"},
+		{name: "ClaimHasExpired", after: func() { d.lose("a") }, output: "0\n" + expired},
+		{
+			name:   "LaterClaimHasNotExpired",
+			after:  func() { d.lose("b") },
+			output: oneMissing, failure: rewind, missing: []string{"b"},
+		},
+		{
+			name:   "FirstEventCommittedLast",
+			after:  func() { d.lose("a", "c"); d.deliver(labels, rightLabel, "c") },
+			output: oneMissing, failure: rewind, missing: []string{"a"},
+		},
+		{
+			name: "UnpublishedMessageKeepsAnOlderClaim",
+			after: func() {
+				d.exec("insert into idempotency_produced_message values ('" + labels + "', 'a', 0, '', '{}', '')")
+				d.lose("b")
+			},
+			output: "0\n" + expired,
+		},
+		{
+			name:   "ReplayedClaimProvesNoExpiry",
+			after:  func() { d.lose("a", "b", "c"); d.deliver(labels, rightLabel, "b", "c") },
+			output: oneMissing, failure: rewind, missing: []string{"a"},
+		},
+		{
+			name:   "ImportedDiscardProvesNoExpiry",
+			before: func() { d.exec("update idempotency_claim set topic = '(discarded) orders' where event_id = 'c'") },
+			after: func() {
+				d.lose("a", "b", "c")
+				d.runBlock("restore.md#4", "restore-discards.sql")
+				d.deliver(labels, rightLabel, "b")
+			},
+			output: oneMissing, failure: rewind, missing: []string{"a"},
+		},
+		{
+			name:   "TimesWereNotSaved",
+			before: func() { d.park(labels, "p") },
+			after:  func() { require.NoError(d.t, os.Remove(filepath.Join(d.dir, "saved", "times.csv"))) },
+			output: oneMissing + unfinished, failure: repair, missing: []string{"p"}, unfinished: []string{"p"},
+		},
+		// This case comes last, because the others need the tables.
+		{
+			name:   "OptionalTablesAreAbsent",
+			before: func() { d.exec("drop table idempotency_parked, idempotency_parked_name, idempotency_failure") },
+			output: "0\n",
+		},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			d.t = t
+			d.exec("delete from idempotency_claim; delete from idempotency_failure; delete from idempotency_produced_message")
+			d.unparkAll()
+			d.deliver(labels, rightLabel, "a", "b", "c")
+			d.exec("update idempotency_claim set claimed_at = claimed_at - interval '2 hours' where event_id <> 'c'")
+			if c.before != nil {
+				c.before()
+			}
+			d.succeed("rm -rf saved; SAVE_FROM=2020-01-01\n" + d.block("restore.md#1", "restore-save.sql"))
+			if c.after != nil {
+				c.after()
+			}
+
+			out, err := d.shell(d.block("restore.md#7", "restore-check.sql"), "")
+
+			if c.failure == "" {
+				require.NoError(t, err, out)
+				require.Equal(t, c.output, out)
+			} else {
+				require.Error(t, err, out)
+				require.Regexp(t, "^"+regexp.QuoteMeta(c.output)+".*ERROR.*"+c.failure, out)
+			}
+			require.ElementsMatch(t, c.missing, d.listed("missing.csv"))
+			require.ElementsMatch(t, c.unfinished, d.listed("unfinished.csv"))
+		})
+	}
+}
+
+func (d *drill) lose(eventIDs ...string) {
+	must(d.pool.Exec(d.t.Context(), "delete from idempotency_claim where event_id = any ($1)", eventIDs))
+}
+
+// park parks events with one ordering key, so the later ones wait behind the first.
+func (d *drill) park(subscriberID string, eventIDs ...string) {
+	failure := parked.Failure{State: parked.Stuck, Error: "no zip"}
+	for _, id := range eventIDs {
+		e := parked.Event{Name: subscriberID, SubscriberID: subscriberID, EventID: id, Key: "O-1", Message: message.NewMessage(id, nil)}
+		require.NoError(d.t, parked.Store(d.store).ParkingTable().Park(d.t.Context(), e, failure, parked.Limits{}))
+		failure = parked.Failure{State: parked.Behind}
+	}
+}
+
+func (d *drill) unparkAll() {
+	d.exec("delete from idempotency_parked; delete from idempotency_parked_name")
+}
+
+func (d *drill) saveFailure(eventID string) {
+	e := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: labels, EventID: eventID}, Outcome: idempotency.Failed, Error: "no zip"}
+	require.NoError(d.t, d.store.SaveFailure(d.t.Context(), e))
+}
+
+// listed returns the event IDs in a file that the check has written.
+func (s *shop) listed(name string) (eventIDs []string) {
+	content, err := os.ReadFile(filepath.Join(s.dir, name))
+	require.NoError(s.t, err)
+	for _, record := range must(csv.NewReader(bytes.NewReader(content)).ReadAll()) {
+		eventIDs = append(eventIDs, record[1])
+	}
+	return eventIDs
+}
