@@ -20,6 +20,9 @@ func TestRepairs(t *testing.T) {
 	compareWithControl(t, 3, map[string]func(*fleet){
 		"WrongRowsAreCommitted":     wrongRowsAreCommitted,
 		"ChainIsRestored":           chainIsRestored,
+		"OldPrimaryIsReadable":      oldPrimaryIsReadable,
+		"OldPrimaryIsGone":          oldPrimaryIsGone,
+		"ServiceOutrunsAFailover":   serviceOutrunsAFailover,
 		"OldReleaseFailsOnANewType": oldReleaseFailsOnANewType,
 		"OldReleaseIsPaused":        oldReleaseIsPaused,
 		"OldReleaseHasIgnoredAType": oldReleaseHasIgnoredAType,

@@ -114,8 +114,10 @@ func (s *shop) backUp() {
 func (s *shop) now() string {
 	var now time.Time
 	require.NoError(s.t, s.pool.QueryRow(s.t.Context(), "select now()").Scan(&now))
-	return now.UTC().Format("2006-01-02T15:04:05.000Z")
+	return asInGuides(now)
 }
+
+func asInGuides(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z") }
 
 // buildTools builds the command, and puts Kafka's own tool beside it.
 func buildTools(t *testing.T) commandtest.Command {
