@@ -9,6 +9,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
@@ -70,9 +71,9 @@ func (l *failureLog) writeFailure(text string, recent recentErrors) {
 	first := recent.last
 	if recent.isEarlierFirst() {
 		first = recent.earlier
-		fields["last_error"] = recent.last.err.Error()
+		fields["last_error"] = fault.TrimPrefixes(recent.last.err.Error())
 	} else if recent.earlier.err != nil {
-		fields["earlier_error"] = recent.earlier.err.Error()
+		fields["earlier_error"] = fault.TrimPrefixes(recent.earlier.err.Error())
 	}
 
 	if first.offset != 0 {

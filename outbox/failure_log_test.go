@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,6 +13,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
@@ -121,5 +123,21 @@ func TestPasswordIsNeitherLoggedNorSaved(t *testing.T) {
 		require.Contains(t, job.log.Await(t, "cannot publish"), "amqp://shop:xxxxx@broker refused")
 		require.Contains(t, s.savedErrors(t), "amqp://shop:xxxxx@broker refused")
 		require.Empty(t, job.log.With("secret"))
+	})
+}
+
+func TestForwardLogsThePrefixOnce(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, to, log := setup(t), newBroker(), &logtest.Log{}
+		s.publish(t, "")
+		var calls atomic.Int32
+		to.refuse = func(*message.Message) error { return fmt.Errorf("idempotency: error %d", calls.Add(1)) }
+		ctx, cancel := context.WithTimeout(t.Context(), 2*outbox.LogAfter)
+		defer cancel()
+
+		require.NoError(t, s.Forward(ctx, to, log.Logger()))
+
+		require.Equal(t, 1, strings.Count(log.Await(t, "earlier_error"), "idempotency: "))
 	})
 }

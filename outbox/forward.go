@@ -53,7 +53,7 @@ func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger water
 		logger = o.forwarderLogger()
 	}
 
-	f := newForwarder(o, to, logger, shutdownGrace)
+	f := newForwarder(o, to, logs.Tidy(logger), shutdownGrace)
 	f.forward(outsideHandler(ctx))
 	return nil
 }
