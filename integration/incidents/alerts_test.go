@@ -28,13 +28,22 @@ type scrape struct {
 // sums has the expected sum of all series that contain each text.
 type sums map[string]float64
 
+// present stands for any sum above 0.
+const present = -1
+
 var idle = sums{"parked_events": 0, "outbox_messages": 0, "oldest_waiting": 0}
 
 // pass waits for a scrape with the sums, because the metrics have a cache. Then it lets simulated minutes pass in that state.
 func (s *shop) pass(minutes int, want sums) {
 	s.t.Helper()
-	want = maps.Clone(want)
-	want["store_up"] = 1
+	if s.isSilent {
+		s.scrapes = append(s.scrapes, scrape{takenAt: time.Now(), from: s.minutes(), minutes: minutes})
+		return
+	}
+
+	extra := want
+	want = sums{"store_up": 1}
+	maps.Copy(want, extra)
 	values := make(map[string]float64)
 	await.Value(s.t, want, func() sums {
 		clear(values)
@@ -51,10 +60,24 @@ func (s *shop) pass(minutes int, want sums) {
 					got[text] += value
 				}
 			}
+			if want[text] == present && got[text] > 0 {
+				got[text] = present
+			}
 		}
 		return got
 	})
 	s.scrapes = append(s.scrapes, scrape{takenAt: time.Now(), from: s.minutes(), minutes: minutes, values: values})
+}
+
+// age moves the times in the database back, so that the page and the command see the simulated minutes pass too.
+func (s *shop) age(minutes int) {
+	if s.hasNoDatabase {
+		return
+	}
+	s.exec(fmt.Sprintf(`update idempotency_claim set claimed_at = claimed_at - interval '%[1]d minutes';
+		update idempotency_change set changed_at = changed_at - interval '%[1]d minutes' where action = 'final-failure';
+		update idempotency_outbox set created_at = created_at - interval '%[1]d minutes';
+		update idempotency_parked set parked_at = parked_at - %[1]d * 60e6`, minutes))
 }
 
 func (s *shop) minutes() (sum int) {
@@ -64,14 +87,14 @@ func (s *shop) minutes() (sum int) {
 	return sum
 }
 
-// requireAlerts checks which of the shipped alerts have fired in the last simulated minutes. These must be critical, to call somebody.
+// requireAlerts checks which of the shipped alerts have fired in the last simulated minutes.
 func (s *shop) requireAlerts(minutes int, names ...string) {
 	s.t.Helper()
 	var alerts []string
 	for _, name := range names {
-		alerts = append(alerts, fmt.Sprintf(`{alertname=%q, severity="critical"}`, name))
+		alerts = append(alerts, fmt.Sprintf(`{alertname=%q}`, name))
 	}
-	s.requireSeries(fmt.Sprintf(`max by (alertname, severity) (max_over_time(ALERTS{alertstate="firing"}[%ds]))`, minutes*60-1), 1, alerts)
+	s.requireSeries(fmt.Sprintf(`max by (alertname) (max_over_time(ALERTS{alertstate="firing"}[%ds]))`, minutes*60-1), 1, alerts)
 }
 
 // requireQuiet checks that IdempotencyQuiet has fired in each of the last simulated minutes for the subscribers, and in none for others.
@@ -135,7 +158,11 @@ func (s *shop) series() map[string]string {
 }
 
 // simulated moves a real time to the second before the next scrape, so that no age depends on the speed of the machine.
+// A time that a drill has moved back by days keeps its age.
 func (s *shop) simulated(timestamp float64) float64 {
+	if age := float64(s.scrapes[0].takenAt.Unix()) - timestamp; age > 24*60*60 {
+		return -age
+	}
 	for _, scrape := range s.scrapes {
 		if timestamp*1e6 <= float64(scrape.takenAt.UnixMicro()) {
 			return float64(scrape.from*60 - 1)

@@ -2,22 +2,14 @@
 package incidents
 
 import (
-	"encoding/json"
-	"fmt"
 	"net/http"
 	"os"
-	"path/filepath"
-	"slices"
-	"strings"
+	"regexp"
 	"sync"
 	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 func TestMain(m *testing.M) {
@@ -32,253 +24,253 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
+// These say why a place can't know about an incident.
+const (
+	isInMemory     = "the message is held in a consumer's memory"
+	isInTheService = "only the service sees it, and it leaves no trace in the database"
+	isInTheOptions = "the retention period is an option of the service"
+	hasNoError     = "nothing fails, so the service has nothing to report"
+	isNotRunning   = "the service isn't running"
+)
+
+// incidents says what each place shows: the alerts, the first line of status, status --json, the web UI's headline and the log.
+var incidents = map[string]incident{
+	// Failed and parked events.
+	"FloodOfFinalFailures": {
+		begin: rejectOrdersFromAbroad, minutes: 3,
+		alerts: "FinalFailures", problems: counts{"final-failures": 31}, log: "422 Unprocessable Entity",
+		repair: reprocessOrdersFromAbroad,
+	},
+	"MigrationIsForgotten": {
+		begin: forgetMigration, minutes: 5, metrics: sums{"parked_events": 2 * 12},
+		alerts: "ParkedMany", problems: counts{"parked-many": 2 * 6}, log: `"label_v2\" does not exist`,
+		repair: rollBackBrokenRelease,
+	},
+	"MalformedEventsAreTolerated": malformed(13, tolerateMalformed),
+	"MalformedEventsAreCorrected": malformed(13, correctMalformed),
+	"MalformedEventsAreDiscarded": malformed(50, discardMalformed),
+	"OnePaymentKeepsFailing": {
+		begin: refuse(http.StatusConflict, 1), minutes: 32, metrics: sums{`waits_for="retry"`: 1},
+		alerts: "ParkedLong", problems: counts{"parked-long": 1}, log: "409 Conflict",
+		repair: acceptPayments,
+	},
+	"ParkedEventLosesItsHandler": {
+		begin: abandonParkedEvent, minutes: 16, metrics: sums{"parked_events": 1, "parking_served": 2},
+		alerts: "ParkedUnserved", problems: counts{"parked-unserved": 1}, log: "the subscriber ID is new",
+	},
+	"ParkingIsFull": {
+		release: cramped, begin: refuse(http.StatusConflict, 2), minutes: 7, metrics: sums{"parking_full": 1, "oldest_waiting": present},
+		alerts: "ParkingFull Waiting", problems: counts{"parking-full": 1}, log: "messages wait for room to park",
+		repair: acceptPayments,
+	},
+	"EventIsDeadLettered": {
+		release: unparked, begin: sendMalformed, minutes: 3, metrics: sums{`outcome="failed"`: 2, "failures_healed": 1},
+		alerts: "DeadLetter", problems: counts{"failed": 1}, log: "cannot unmarshal number",
+	},
+	"ProducerReusesAnID": {
+		begin: reuseID, minutes: 2, metrics: sums{`waits_for="person"`: 2},
+		alerts: "Conflict ParkedStuck", problems: counts{"parked-stuck": 2}, log: "different",
+	},
+	"PaymentGetsNoResponse": {
+		begin: losePaymentResponse, isSlow: true, minutes: 6, metrics: sums{"uncertain_calls": 1, `waits_for="person"`: 1},
+		alerts: "ParkedStuck UncertainCall", problems: counts{"parked-stuck": 1, "uncertain-call": 1}, log: "502 Bad Gateway",
+		repair: settlePayment,
+	},
+
+	// Outgoing messages.
+	"BrokerIsDown": {
+		begin: takeBrokerDown(1000), minutes: 6, metrics: sums{"outbox_messages": 1000},
+		alerts: "OutboxStuck", problems: counts{"outbox": 1}, log: "outbox cannot publish",
+		repair: bringBrokerUp,
+	},
+	"MessageIsTooLarge": {
+		begin: sendLargeLabel, minutes: 6, metrics: sums{"outbox_messages": 21},
+		alerts: "OutboxStuck", problems: counts{"outbox": 1}, log: "MaxMessageBytes",
+		repair: discardLargeLabel,
+	},
+	"TopicIsMissing": {
+		begin: deploy(misdirected, 3), isSlow: true, minutes: 6, metrics: sums{"outbox_messages": 3},
+		alerts: "OutboxStuck", problems: counts{"outbox": 1}, log: "topic or partition that does not exist",
+	},
+	"OutboxIsNotForwarded": {
+		begin: deploy(unforwarded, 3), minutes: 6, metrics: sums{"outbox_messages": 3},
+		alerts: "OutboxStuck", problems: counts{"outbox": 1}, logCannotKnow: hasNoError,
+		repair: rollBack,
+	},
+	"OutboxCannotBeRead": {
+		begin: revoke("select on idempotency_outbox", good), minutes: 6, metrics: sums{"outbox_readable": 0},
+		alerts: "OutboxUnreadable", headline: incomplete, log: "permission denied for table idempotency_outbox",
+	},
+	"DelayedMessagesLoseTheirOption": {
+		release: delaying, begin: abandonDelayedMessage, minutes: 2, metrics: sums{"delayed_overdue": present},
+		alerts: "DelayedMessagesOverdue", problems: counts{"outbox": 1}, logCannotKnow: hasNoError,
+	},
+	"DelayedMessagesCannotBeRead": {
+		release: delaying, begin: revoke("select on idempotency_outbox_delayed", delaying), minutes: 6, metrics: sums{"delayed_readable": 0},
+		alerts: "DelayedMessagesUnreadable", headline: incomplete, log: "permission denied for table idempotency_outbox_delayed",
+	},
+	"ReturnedMessageIsNotPublished": {
+		begin: holdReturnedMessage, minutes: 32, metrics: sums{"oldest_unpublished": present, "oldest_waiting": present},
+		alerts: "Unpublished Waiting", problems: counts{"unpublished": 1}, log: "messages wait for a publisher",
+	},
+
+	// Consumers that stand still.
+	"DatabaseRefusesConnections": {
+		begin: refuseConnections, minutes: 3, metrics: sums{"store_up": 0},
+		alerts: "DatabaseDown", headline: unreachable, log: "not currently accepting connections",
+		repair: acceptConnections,
+	},
+	"ConsumerCannotReachItsBroker": {
+		begin: stall(func(s *shop) { s.get("/consumers/down") }), minutes: 3 * 60,
+		alerts: "Quiet", problems: counts{"quiet": 2}, headline: wentQuiet, log: "kafka",
+		repair: unstall(func(s *shop) { s.get("/consumers/up") }),
+	},
+	"LockHoldsEveryMessage": {
+		begin: stall(lockTables), isSlow: true, minutes: 3 * 60, metrics: sums{"oldest_waiting": present},
+		alerts: "Quiet Waiting", problems: counts{"quiet": 2}, headline: wentQuiet, log: "messages wait for their handler",
+		repair: unstall(func(s *shop) { s.release() }),
+	},
+	"GrantIsRevoked": {
+		begin: revokeClaims, minutes: 3 * 60, metrics: sums{"oldest_waiting": present},
+		alerts: "Quiet Waiting", problems: counts{"quiet": 2}, headline: wentQuiet, log: "permission denied for table idempotency_claim",
+		repair: unstall(func(s *shop) { s.exec("grant insert on idempotency_claim to pg_monitor") }),
+	},
+	"DeploymentReadsTheWrongTopic": {
+		begin: stall(func(s *shop) { s.restart(syscall.SIGTERM, misrouted) }), minutes: 3 * 60,
+		alerts: "Quiet", problems: counts{"quiet": 2}, headline: wentQuiet, logCannotKnow: hasNoError,
+		repair: unstall(func(s *shop) { s.restart(syscall.SIGTERM, good) }),
+	},
+	"ProcessIsFrozen": {
+		begin: stall(freeze), minutes: 3 * 60,
+		alerts: "Quiet", problems: counts{"quiet": 2}, headline: wentQuiet, logCannotKnow: isNotRunning,
+		repair: unstall(func(s *shop) { s.release() }),
+	},
+	"PauseIsForgotten": {
+		release: pausable, begin: func(s *shop) { s.run("pause", labels) }, minutes: 62, metrics: sums{"paused_timestamp": present},
+		alerts: "PausedLong", problems: counts{"pause": 1}, log: "paused",
+	},
+
+	// Incidents that the database doesn't show.
+	"EventHangs": {
+		release: hanging, begin: func(s *shop) { sendCulprit(s) }, isSlow: true, minutes: 6, metrics: sums{"oldest_waiting": present},
+		alerts: "Waiting", statusCannotKnow: isInMemory, log: "messages wait for their handler",
+		repair: skipHangingEvent,
+	},
+	"EventKillsTheProcess": {
+		begin: crash, minutes: 6,
+		alertsCannotKnow: isNotRunning, statusCannotKnow: isInMemory, log: "the printer has no such format",
+		repair: skipCrashingEvent,
+	},
+	"EventKeepsGoingBackToTheBroker": {
+		release: impatient, begin: keepReturning, minutes: 1,
+		alerts: "Returned", statusCannotKnow: isInMemory, log: "messages wait for an unavailable service",
+	},
+	"HandlerWritesOutsideItsTransaction": {
+		begin: deploy(careless, 1), minutes: 2, metrics: sums{"wiring_mistake": 1},
+		alerts: "WiringMistake", statusCannotKnow: isInTheService, log: "statement ran without the message's context",
+	},
+	"ClaimsAreNotPurged": {
+		begin: keepExpiredClaims, minutes: 1,
+		alerts: "NotPurged", statusCannotKnow: isInTheOptions, log: "purge failed",
+	},
+	"OldEventsAreReplayed": {
+		begin: replayOldEvents, minutes: 2, metrics: sums{`outcome="duplicate"`: 2},
+		alerts: "RetentionTooShort", statusCannotKnow: isInTheOptions, logCannotKnow: hasNoError,
+	},
+
+	// Ordinary days.
+	"FewOrdersAreDeclined": {
+		begin: declineSomeOrders, minutes: 20, metrics: sums{`outcome="failed"`: 6},
+		isHealthy: true, headline: headline{status: nothingOpen.status, page: "An event failed permanently"},
+	},
+	"OneEventIsRetried": {
+		begin: refuse(http.StatusConflict, 1), minutes: 10, metrics: sums{`waits_for="retry"`: 1},
+		isHealthy: true, headline: willBeRetried(1),
+		repair: acceptPayments,
+	},
+	"ProviderIsBrieflyDown": {
+		begin: refuse(http.StatusTooManyRequests, 20), minutes: 4, metrics: sums{"parked_events": 20},
+		isHealthy: true, headline: willBeRetried(20),
+		repair: acceptPayments,
+	},
+	"RetryMiddlewareSavesEveryEvent": {
+		release: unparked, begin: failFirstAttempts, minutes: 20, metrics: sums{`outcome="failed"`: 20, "failures_healed": 2},
+		isHealthy: true,
+	},
+	"RollingDeployment": {
+		begin: rollOut, minutes: 8 * 60, metrics: idle,
+		isHealthy: true,
+	},
+}
+
+// malformed sends events that can't succeed, for that many orders.
+func malformed(orders int, repair func(*shop)) incident {
+	return incident{
+		begin: sendManyMalformed(orders), minutes: 5, metrics: sums{`waits_for="person"`: float64(orders), `waits_for="key"`: float64(80 - orders)},
+		alerts: "ParkedMany ParkedStuck", problems: counts{"parked-stuck": orders}, log: "cannot unmarshal number",
+		repair: repair,
+	}
+}
+
+// repairs are the drills that have no one moment to look at.
+var repairs = map[string]func(*shop){
+	"BackupIsRestored": backupIsRestored,
+	"HandlerIsRenamed": handlerIsRenamed,
+	"SchemaIsAdded":    schemaIsAdded,
+	"TablesAreDropped": tablesAreDropped,
+}
+
 func TestIncidents(t *testing.T) {
 	t.Parallel()
 	command := buildTools(t)
-	// The process reports a hang after a minute of its own clock. So the hang begins first, and the other incidents fill that minute.
-	t.Run("EventHangs", func(t *testing.T) {
-		s := newShop(t, command, hanging)
-		sendCulprit(s)
-		t.Parallel()
-		eventHangs(s)
-	})
-	var running sync.WaitGroup
-	for name, incident := range map[string]func(*shop){
-		"BrokerIsDown":                 brokerIsDown,
-		"MessageIsTooLarge":            messageIsTooLarge,
-		"BadDeploy":                    badDeploy,
-		"MalformedEventsAreTolerated":  malformedEventsAreTolerated,
-		"MalformedEventsAreCorrected":  malformedEventsAreCorrected,
-		"MalformedEventsAreDiscarded":  malformedEventsAreDiscarded,
-		"EventKillsTheProcess":         eventKillsTheProcess,
-		"BackupIsRestored":             backupIsRestored,
-		"ConsumerCannotReachItsBroker": consumerCannotReachItsBroker,
-		"LockHoldsEveryMessage":        lockHoldsEveryMessage,
-		"GrantIsRevoked":               grantIsRevoked,
-		"DeploymentReadsTheWrongTopic": deploymentReadsTheWrongTopic,
-		"ProcessIsFrozen":              processIsFrozen,
-		"HandlerIsRenamed":             handlerIsRenamed,
-		"SchemaIsAdded":                schemaIsAdded,
-		"TablesAreDropped":             tablesAreDropped,
-		"HealthyDay":                   healthyDay,
-	} {
-		// The incidents mostly wait, so they run at once, whatever -parallel says.
-		running.Go(func() { t.Run(name, func(t *testing.T) { incident(newShop(t, command, good)) }) })
+
+	// The incidents mostly wait, so they run at once, whatever -parallel says. The slow ones begin first, and the others fill their wait.
+	var running, slow sync.WaitGroup
+	for _, in := range incidents {
+		if in.isSlow {
+			slow.Add(1)
+		}
+	}
+	for name, in := range incidents {
+		hasBegun := sync.OnceFunc(func() {
+			if in.isSlow {
+				slow.Done()
+			}
+		})
+		running.Go(func() {
+			defer hasBegun()
+			t.Run(name, func(t *testing.T) {
+				if !in.isSlow {
+					slow.Wait()
+				}
+				s := newShop(t, command, in.release)
+				hasBegun()
+				in.run(s)
+			})
+		})
+	}
+	for name, repair := range repairs {
+		running.Go(func() {
+			slow.Wait()
+			t.Run(name, func(t *testing.T) { repair(newShop(t, command, good)) })
+		})
 	}
 	running.Wait()
 }
 
-func brokerIsDown(s *shop) {
-	s.get("/broker/down")
-	s.send(traffic("changed", 1000)...)
-
-	noticeOutbox(s, 1000)
-	s.requireStatus("needs you|problem needs attention", "idempotency_outbox", "1,000")
-
-	s.get("/broker/up")
-	s.requireEffects(nil, nil)
-	s.requireCalm()
-}
-
-func messageIsTooLarge(s *shop) {
-	large := newEvent(1, "large")
-	large.LabelBytes = 2 << 20
-	s.send(large)
-	s.awaitRows("label", s.sent)
-	s.send(traffic("changed", 20)...)
-
-	advice := strings.Fields(find(s.t, `discard it with: idempotency (discard-outbox \S+ \d+)`, noticeOutbox(s, 21)))
-	s.requireStatus("needs you|problem needs attention", "number."+advice[2], "2.1 million bytes")
-	require.Contains(s.t, s.run("outbox", "idempotency_outbox"), large.ID)
-
-	s.run(advice...)
-	s.requireEffects(nil, []event{large})
-	s.requireCalm()
-}
-
-// noticeOutbox lets the messages wait for 6 minutes, and returns the log line that the alert names.
-func noticeOutbox(s *shop, messages float64) string {
-	s.pass(6, sums{"outbox_messages": messages})
-	s.requireAlerts(1, "IdempotencyOutboxStuck")
-	s.exec("update idempotency_outbox set created_at = created_at - interval '6 minutes'")
-	return s.log.Await(s.t, "outbox cannot publish")
-}
-
-func badDeploy(s *shop) {
-	s.restart(syscall.SIGTERM, broken)
-	s.send(traffic("changed", 12)...)
-
-	s.pass(5, sums{"parked_events": 2 * 12})
-	s.requireAlerts(1, "IdempotencyParkedMany")
-	s.requireStatus(`"label_v2" does not exist`, `"history_v2" does not exist`)
-
-	s.restart(syscall.SIGTERM, good)
-	s.requireEffects(nil, nil)
-	s.requireCalm()
-}
-
-func malformedEventsAreTolerated(s *shop) {
-	malformed, _ := noticeMalformed(s, 13)
-
-	s.restart(syscall.SIGTERM, tolerant)
-	s.runBlock("correct.md", "retry-all")
-
-	requireRepaired(s, malformed, nil)
-}
-
-func malformedEventsAreCorrected(s *shop) {
-	malformed, _ := noticeMalformed(s, 13)
-
-	s.runBlock("correct.md", "jq")
-
-	requireRepaired(s, malformed, nil)
-	requireCopy(s, filepath.Join(s.dir, "originals.json"), slices.Concat(malformed, behindMalformed()))
-	s.requireEvent(malformed[0].ID, "corrected .* for "+labels)
-}
-
-func malformedEventsAreDiscarded(s *shop) {
-	malformed, group := noticeMalformed(s, 50)
-
-	token := find(s.t, `token +(\S+)`, s.run("group", labels, group))
-	s.runBlock("operate.md", "discard-group", "GROUP="+group, "TOKEN="+token)
-
-	requireRepaired(s, malformed, malformed)
-	requireCopy(s, filepath.Join(s.dir, "copy.json"), malformed)
-	id := malformed[49].ID
-	s.requireEvent(id, "discarded .* for "+labels+".*"+s.positions[id]+`\)`)
-}
-
-// behindMalformed returns valid events of the first three orders.
-func behindMalformed() (valid []event) {
-	for i := range 30 {
-		valid = append(valid, newEvent(1+i%3, fmt.Sprint("changed", i)))
+func TestEveryAlertHasAnIncident(t *testing.T) {
+	t.Parallel()
+	covered := make(map[string]bool)
+	for _, in := range incidents {
+		for _, name := range in.alertNames() {
+			covered[name] = true
+		}
 	}
-	return valid
-}
 
-// noticeMalformed sends 50 events that only the batch handler can process. The last of the orders gets all that are left.
-func noticeMalformed(s *shop, orders int) (malformed []event, group string) {
-	for i := 1; i <= 50; i++ {
-		e := newEvent(min(i, orders), fmt.Sprint("moved", i))
-		e.Zip, e.IsPaid = []byte("10115"), i%5 == 0
-		malformed = append(malformed, e)
+	// All others have to call somebody.
+	canWait := regexp.MustCompile("(Quiet|Long|Conflict|UncertainCall|NotPurged|RetentionTooShort|WiringMistake)$")
+	for name, severity := range shippedAlerts() {
+		require.True(t, covered[name], "add an incident that raises %s", name)
+		require.Equal(t, canWait.MatchString(name), severity != "critical", name)
 	}
-	s.send(slices.Concat(malformed, behindMalformed())...)
-	s.awaitRows("history", s.sent)
-
-	s.pass(5, sums{`waits_for="person"`: float64(orders), `waits_for="key"`: float64(80 - orders)})
-	s.requireAlerts(1, "IdempotencyParkedStuck", "IdempotencyParkedMany")
-	return malformed, find(s.t, `\d events +\S+ +(\S+)`, s.requireStatus("need you|problems need attention", fmt.Sprint(orders, " events"), "cannot unmarshal number"))
-}
-
-// requireRepaired also sends the originals again, which must be duplicates.
-func requireRepaired(s *shop, malformed, discarded []event) {
-	s.requireEffects(discarded, nil)
-	s.send(slices.Concat(malformed, traffic("later", 10))...)
-	s.requireEffects(discarded, nil)
-	s.requireCalm()
-}
-
-func requireCopy(s *shop, file string, want []event) {
-	var entries []struct {
-		Parked struct{ Content parking.Content }
-	}
-	require.NoError(s.t, json.Unmarshal(must(os.ReadFile(file)), &entries))
-	got := make([]event, len(entries))
-	for i, entry := range entries {
-		require.NoError(s.t, json.Unmarshal(entry.Parked.Content.Payload, &got[i]))
-	}
-	require.ElementsMatch(s.t, want, got)
-}
-
-func eventKillsTheProcess(s *shop) {
-	s.hasCrashed = true
-	s.restart(syscall.SIGTERM, crashing)
-	e := sendCulprit(s)
-	await.Receive(s.t, s.ended)
-
-	s.start(crashing)
-	await.Receive(s.t, s.ended)
-	// Several events run at once, so the lines may name innocent ones.
-	require.NotEmpty(s.t, s.log.Suspects())
-	s.start(crashing, wait.OneByOneVariable+"=1")
-	await.Receive(s.t, s.ended)
-	suspects := s.log.Suspects()
-	last := suspects[len(suspects)-1]
-
-	s.run("skip", find(s.t, `subscriber=(\S+)`, last), find(s.t, `event_id=(\S+)`, last))
-	s.start(crashing)
-	requireSkipped(s, e)
-
-	s.restart(syscall.SIGTERM, good)
-	s.run("forget", labels, culprit)
-	s.send(e, e)
-	// The events of its order have overtaken the skipped one.
-	late := append(without(s.sent, []event{e}), e)
-	s.awaitRows("label", late)
-	s.requirePublished(late)
-	s.requireCalm()
-	s.awaitRows("history", s.sent)
-	s.awaitRows("payment", paid(s.sent))
-}
-
-func eventHangs(s *shop) {
-	s.log.Await(s.t, "messages wait for", "event_id="+culprit, "subscriber="+labels)
-	await.True(s.t, func() bool { return strings.Contains(s.get("/metrics"), "oldest_waiting") })
-	s.pass(6, sums{"outbox_messages": 0})
-	s.requireAlerts(1, "IdempotencyWaiting")
-	s.requireEvent(culprit, "(?s)may not have finished processing it.*"+labels)
-
-	skip := s.command.Process(s.t, "skip", "--yes", labels, culprit)
-	out, ended := s.follow(skip)
-	out.Await(s.t, "restart its instance now")
-	s.restart(syscall.SIGKILL, hanging)
-	await.Receive(s.t, ended)
-
-	require.True(s.t, skip.ProcessState.Success())
-	requireSkipped(s, event{ID: culprit})
-	s.requireCalm()
-}
-
-// sendCulprit sends the culprit among innocent events. Only the culprit is paid, because a crash would make other payments uncertain.
-func sendCulprit(s *shop) event {
-	e := newEvent(104, "placed")
-	e.IsPaid = true
-	others := traffic("changed", 20)
-	s.send(append(without(others, paid(others)), e, newEvent(104, "packed"), newEvent(104, "shipped"))...)
-	return e
-}
-
-func requireSkipped(s *shop, e event) {
-	others := without(s.sent, []event{e})
-	s.awaitRows("label", others)
-	s.requirePublished(others)
-	s.awaitRows("history", s.sent)
-	// The handler has made the payment before its trouble, and a skip cannot undo that.
-	s.awaitRows("payment", paid(s.sent))
-	s.requireEvent(culprit, "skipped .* for "+labels)
-}
-
-func healthyDay(s *shop) {
-	morning := traffic("morning", 50)
-	s.send(slices.Concat(morning, morning, traffic("noon", 10))...)
-	s.requireEffects(nil, nil)
-	s.pass(8*60, idle)
-
-	s.providerStatus.Store(http.StatusConflict)
-	s.send(traffic("refused", 1)...)
-	s.pass(10, sums{`waits_for="retry"`: 1})
-	s.providerStatus.Store(http.StatusOK)
-	s.requireEffects(nil, nil)
-	s.pass(7*60, idle)
-
-	s.providerStatus.Store(http.StatusTooManyRequests)
-	s.send(paid(traffic("evening", 140))...)
-	s.pass(4, sums{"parked_events": 20})
-	s.providerStatus.Store(http.StatusOK)
-	s.requireEffects(nil, nil)
-	s.pass(8*60, idle)
-
-	s.requireAlerts(s.minutes())
-	s.requireNothingOpen()
 }

@@ -11,13 +11,17 @@ import (
 	"os"
 	"os/signal"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
 	"github.com/IBM/sarama"
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
+	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/prometheus/client_golang/prometheus"
@@ -60,6 +64,16 @@ const (
 	misrouted release = "misrouted" // Both handlers read an empty topic.
 	renamed   release = "renamed"   // The handler of labels has another name.
 	moved     release = "moved"     // The store has WithSchema.
+
+	careless    release = "careless"    // A query lacks the message's context.
+	cramped     release = "cramped"     // Parking has room for one event.
+	pausable    release = "pausable"    // The middleware has WithPause.
+	unparked    release = "unparked"    // It has Watermill's Retry and PoisonQueue instead of parking.
+	impatient   release = "impatient"   // It has no parking, and holds a message only briefly.
+	returning   release = "returning"   // The handler of labels returns its message to the router.
+	delaying    release = "delaying"    // The outbox has WithDelays.
+	unforwarded release = "unforwarded" // Nothing forwards the outbox.
+	misdirected release = "misdirected" // Labels go to a topic that doesn't exist.
 )
 
 type event struct {
@@ -70,6 +84,8 @@ type event struct {
 	IsRefund   bool            `json:"is_refund"`
 	IsAbroad   bool            `json:"is_abroad"`
 	IsDeclined bool            `json:"is_declined"`
+	IsFlaky    bool            `json:"is_flaky"`
+	IsDelayed  bool            `json:"is_delayed"`
 }
 
 type service struct {
@@ -85,7 +101,22 @@ func serve(name string) {
 	defer stop()
 	pool := must(pgxpool.New(ctx, os.Getenv("DATABASE_URL")+"&pool_max_conns=10"))
 	r, schema, labelsID, topic := release(os.Getenv(releaseVariable)), "", labels, name+"-orders"
+	var (
+		options        []idempotency.Option
+		parkingOptions []parking.Option
+		outboxOptions  []outbox.Option
+	)
 	switch r { //nolint:exhaustive // The handlers know the other releases.
+	case cramped:
+		parkingOptions = append(parkingOptions, parking.WithLimit(1, 1<<20))
+	case pausable:
+		options = append(options, idempotency.WithPause())
+	case unparked:
+		options = append(options, idempotency.WithRetries(0))
+	case impatient:
+		options = append(options, idempotency.WithMaxHold(time.Second))
+	case delaying:
+		outboxOptions = append(outboxOptions, outbox.WithDelays())
 	case moved:
 		schema = "shipping"
 	case renamed:
@@ -101,19 +132,33 @@ func serve(name string) {
 	prometheus.WrapRegistererWith(prometheus.Labels{"job": "shop"}, registry).MustRegister(m)
 
 	db := stdlib.OpenDBFromPool(pool)
-	check(outbox.Migrate(ctx, db))
-	s := service{r, name, store.DB(), must(outbox.New(ctx, db))}
+	check(outbox.Migrate(ctx, db, outboxOptions...))
+	s := service{r, name, store.DB(), must(outbox.New(ctx, db, outboxOptions...))}
 	var toBroker, ofConsumers nettest.Network
 	publisher := newPublisher(&toBroker)
-	go func() { _ = s.box.Forward(ctx, publisher, nil) }()
+	if r != unforwarded {
+		go func() { _ = s.box.Forward(ctx, publisher, nil) }()
+	}
 
 	router := message.NewDefaultRouter(watermill.NewSlogLogger(nil))
-	must(idempotency.New(store, idempotency.WithSubscriberPrefix("shipping."), idempotency.WithRetention(retention),
-		idempotency.WithObserver(m.Observe))).Install(router)
-	subscriber := func(group, id string, atOnce int) message.Subscriber {
-		return parking.Subscriber(id, must(brokers.Keyed["kafka"].Subscriber(brokers.Group{Name: name + group, AtOnce: atOnce, Network: &ofConsumers})))
+	if r == unparked {
+		deadLetters := gochannel.NewGoChannel(gochannel.Config{}, watermill.NopLogger{})
+		router.AddMiddleware(must(middleware.PoisonQueue(deadLetters, "dead")), middleware.Retry{MaxRetries: 1}.Middleware)
 	}
-	router.AddConsumerHandler(strings.TrimPrefix(labelsID, "shipping."), topic, subscriber(labels, labelsID, 6), s.createLabel)
+	options = append(options, idempotency.WithSubscriberPrefix("shipping."), idempotency.WithRetention(retention), idempotency.WithObserver(m.Observe))
+	must(idempotency.New(store, options...)).Install(router)
+	subscriber := func(group, id string, atOnce int) message.Subscriber {
+		sub := must(brokers.Keyed["kafka"].Subscriber(brokers.Group{Name: name + group, AtOnce: atOnce, Network: &ofConsumers}))
+		if r == unparked || r == impatient {
+			return sub
+		}
+		return parking.Subscriber(id, sub, parkingOptions...)
+	}
+	if r == returning {
+		router.AddHandler("create-label", topic, subscriber(labels, labelsID, 6), name+"-labels", publisher, returnLabel)
+	} else {
+		router.AddConsumerHandler(strings.TrimPrefix(labelsID, "shipping."), topic, subscriber(labels, labelsID, 6), s.createLabel)
+	}
 	idempotency.AddOrderedBatchHandler(router, "write-history", topic, subscriber(history, history, 256), s.writeHistory)
 
 	mux := http.NewServeMux()
@@ -131,6 +176,7 @@ func newPublisher(network *nettest.Network) message.Publisher {
 	config := kafka.DefaultSaramaSyncPublisherConfig()
 	config.Version, config.Producer.RequiredAcks = sarama.V2_1_0_0, sarama.WaitForAll
 	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, network
+	config.Metadata.AllowAutoTopicCreation = false
 	return must(kafka.NewPublisher(kafka.PublisherConfig{
 		Brokers: strings.Split(os.Getenv(string(servers.Kafka)), ","), Marshaler: kafka.DefaultMarshaler{}, OverwriteSaramaConfig: config,
 	}, nil))
@@ -155,6 +201,9 @@ func (s service) createLabel(msg *message.Message) error {
 	if e.IsAbroad && s.release == rejecting {
 		return idempotency.Permanent(errors.New("carrier: 422 Unprocessable Entity"))
 	}
+	if _, hasFailed := failedOnce.LoadOrStore(e.ID, true); e.IsFlaky && !hasFailed {
+		return errors.New("carrier: try again")
+	}
 	if e.IsPaid {
 		if _, err := capture.Once(msg.Context(), e.ID, e.ID); err != nil {
 			return err
@@ -171,7 +220,20 @@ func (s service) createLabel(msg *message.Message) error {
 	}
 	created := message.NewMessageWithContext(msg.Context(), watermill.NewUUID(), []byte(e.ID+strings.Repeat(" ", e.LabelBytes)))
 	created.Metadata.Set(idempotency.EventIDMetadata, idempotency.OutgoingID(msg.Context(), "label-created"))
+	if e.IsDelayed {
+		delay.Message(created, delay.For(time.Hour))
+	}
+	if s.release == misdirected {
+		return s.box.Publish(s.name+"-label", created)
+	}
 	return s.box.Publish(s.name+"-labels", created)
+}
+
+// failedOnce has the IDs of the events that have had their first attempt.
+var failedOnce sync.Map
+
+func returnLabel(msg *message.Message) ([]*message.Message, error) {
+	return []*message.Message{message.NewMessage(watermill.NewUUID(), msg.Payload)}, nil
 }
 
 func (s service) writeHistory(msgs []*message.Message) error {
@@ -185,6 +247,9 @@ func (s service) writeHistory(msgs []*message.Message) error {
 func (s service) insert(ctx context.Context, table string, ids ...string) error {
 	if s.release == broken {
 		table += "_v2"
+	}
+	if s.release == careless && table == "label" {
+		ctx = context.Background()
 	}
 	_, err := s.db.Exec(ctx, "insert into "+table+" (event_id) select unnest($1::text[])", ids)
 	return err
@@ -200,6 +265,8 @@ var capture = idempotency.Call[string, bool]{Name: "payment.capture", Do: func(c
 	switch res.StatusCode {
 	case http.StatusOK:
 		return true, nil
+	case http.StatusBadGateway:
+		return false, errors.New(res.Status)
 	case http.StatusTooManyRequests:
 		return false, idempotency.Unavailable(idempotency.ErrNotExecuted)
 	}

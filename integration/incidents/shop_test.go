@@ -2,6 +2,7 @@ package incidents
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"html"
@@ -34,6 +35,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 // shop is all that surrounds the service: its database, its topics, the payment provider and the tools of the person on call.
@@ -53,6 +56,10 @@ type shop struct {
 	scrapes   []scrape
 	// hasCrashed allows the outbox to publish a message again with the same UUID.
 	hasCrashed bool
+	// isSilent is true while the service answers no requests, and hasNoDatabase while nobody can connect to that.
+	isSilent, hasNoDatabase bool
+	// release removes the lock or other obstacle with which the incident began.
+	release func()
 
 	// These fields belong to the latest process.
 	process *exec.Cmd
@@ -69,7 +76,7 @@ func newShop(t *testing.T, command commandtest.Command, r release) *shop {
 	for _, table := range []string{"label", "history", "failure"} {
 		s.exec("create table " + table + " (n serial, event_id text)")
 	}
-	s.start(r)
+	s.start(cmp.Or(r, good))
 	s.send(traffic("earlier", 10)...)
 	s.requireEffects(nil, nil)
 	s.pass(60, idle)
@@ -142,6 +149,7 @@ func (s *shop) follow(process *exec.Cmd) (*logtest.Log, <-chan struct{}) {
 		<-ended
 		s.t.Log(strings.Join(log.All(), "\n"))
 		require.Empty(s.t, log.With("DATA RACE"))
+		assertClean(s.t, strings.Join(log.All(), "\n"))
 	})
 	return log, ended
 }
@@ -243,11 +251,23 @@ func (s *shop) get(path string) string {
 	return html.UnescapeString(string(must(io.ReadAll(res.Body))))
 }
 
+// overview returns the front page of the web UI. If the service is silent, it comes from another instance.
+func (s *shop) overview() string {
+	if !s.isSilent {
+		return s.get("/idempotency/")
+	}
+	page := httptest.NewRecorder()
+	ui := operator.Handler(must(postgres.New(s.t.Context(), s.pool)), nil)
+	ui.ServeHTTP(page, httptest.NewRequestWithContext(s.t.Context(), http.MethodGet, "/", http.NoBody))
+	return html.UnescapeString(page.Body.String())
+}
+
 // run runs the command, and confirms its question.
 func (s *shop) run(args ...string) string {
 	s.t.Helper()
 	out := s.command.Succeeds(s.t, "yes\n", args...)
 	s.t.Logf("$ idempotency %s\n%s", strings.Join(args, " "), out)
+	assertClean(s.t, out)
 	return out
 }
 

@@ -1,80 +1,142 @@
 package incidents
 
 import (
+	"context"
 	"fmt"
 	"net/url"
 	"os"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
-func consumerCannotReachItsBroker(s *shop) {
-	noticeStall(s, func() { s.get("/consumers/down") }, func() { s.get("/consumers/up") })
+// stall lets a busy service stand still.
+func stall(cause func(*shop)) func(*shop) {
+	return func(s *shop) {
+		s.beBusy()
+		s.spreadClaims()
+		cause(s)
+		s.send(traffic("waiting", 5)...)
+	}
 }
 
-func lockHoldsEveryMessage(s *shop) {
+// unstall first checks that the alert has fired for all but the first minutes of three hours.
+func unstall(fix func(*shop)) func(*shop) {
+	return func(s *shop) {
+		s.requireQuiet(3*60-14, labels, history)
+		require.Contains(s.t, s.run("status"), labels+" was busy and went quiet 3 hours ago")
+
+		fix(s)
+
+		s.requireEffects(nil, nil)
+		s.pass(5, s.allProcessed())
+		s.requireQuiet(3)
+		s.requireNothingOpen()
+	}
+}
+
+func lockTables(s *shop) {
 	migration := must(s.pool.Begin(s.t.Context()))
-	defer func() { _ = migration.Rollback(s.t.Context()) }()
-	noticeStall(s, func() { must(migration.Exec(s.t.Context(), "lock table label, history in share mode")) },
-		func() { require.NoError(s.t, migration.Commit(s.t.Context())) })
+	s.t.Cleanup(func() { _ = migration.Rollback(context.WithoutCancel(s.t.Context())) })
+	must(migration.Exec(s.t.Context(), "lock table label, history in share mode"))
+	s.release = func() { require.NoError(s.t, migration.Commit(s.t.Context())) }
 }
 
-func grantIsRevoked(s *shop) {
-	s.exec("grant all on all tables in schema public to pg_monitor; grant all on all sequences in schema public to pg_monitor")
-	address := must(url.Parse(s.pool.Config().ConnString()))
-	address.RawQuery += "&role=pg_monitor"
-	s.restart(syscall.SIGTERM, good, "DATABASE_URL="+address.String())
-
-	noticeStall(s, func() { s.exec("revoke insert on idempotency_claim from pg_monitor") },
-		func() { s.exec("grant insert on idempotency_claim to pg_monitor") })
-}
-
-// deploymentReadsTheWrongTopic has no error anywhere, and its new process has no counters.
-func deploymentReadsTheWrongTopic(s *shop) {
-	noticeStall(s, func() { s.restart(syscall.SIGTERM, misrouted) }, func() { s.restart(syscall.SIGTERM, good) })
-}
-
-// processIsFrozen answers neither Prometheus nor the person, who only has the command.
-func processIsFrozen(s *shop) {
-	s.beBusy()
-	s.ageClaims(3 * time.Hour)
+func freeze(s *shop) {
 	require.NoError(s.t, s.process.Process.Signal(syscall.SIGSTOP))
 	// On a busy machine, threads go on working for a moment after the signal.
 	must(syscall.Wait4(s.process.Process.Pid, nil, syscall.WUNTRACED, nil))
-	s.send(traffic("waiting", 5)...)
-
-	s.scrapes = append(s.scrapes, scrape{takenAt: time.Now(), from: s.minutes(), minutes: 3 * 60})
-
-	s.requireQuiet(3*60-14, labels, history)
-	require.Contains(s.t, s.run("status"), labels+" was busy and went quiet 3 hours ago")
-	require.NoError(s.t, s.process.Process.Signal(syscall.SIGCONT))
-	requireFlow(s)
+	s.isSilent = true
+	s.release = func() {
+		require.NoError(s.t, s.process.Process.Signal(syscall.SIGCONT))
+		s.isSilent = false
+	}
 }
 
-// noticeStall lets a busy service stand still for three hours, and checks the alert, the page and the command.
-func noticeStall(s *shop, begin, end func()) {
-	s.beBusy()
-	s.ageClaims(3 * time.Hour)
-	begin()
-	s.send(traffic("waiting", 5)...)
-
-	s.pass(3*60, sums{})
-
-	s.requireQuiet(3*60-14, labels, history)
-	s.requireShown("", []string{"status"}, []string{s.name, "The last event was processed 3 hours ago", "busy and went quiet|Busy handlers that went quiet"})
-	require.NotContains(s.t, s.get("/idempotency/"), "Nothing here needs you")
-	end()
-	requireFlow(s)
+// useOrdinaryRole has the service and the person connect as a role whose privileges can be revoked.
+func (s *shop) useOrdinaryRole() {
+	s.exec("grant all on all tables in schema public to pg_monitor; grant all on all sequences in schema public to pg_monitor")
+	address := must(url.Parse(s.pool.Config().ConnString()))
+	address.RawQuery += "&role=pg_monitor"
+	s.export("DATABASE_URL=" + address.String())
 }
 
-func requireFlow(s *shop) {
+func revokeClaims(s *shop) {
+	s.useOrdinaryRole()
+	s.restart(syscall.SIGTERM, good)
+	stall(func(s *shop) { s.exec("revoke insert on idempotency_claim from pg_monitor") })(s)
+}
+
+// revoke takes a privilege from a running release, and then sends an event.
+func revoke(privilege string, r release) func(*shop) {
+	return func(s *shop) {
+		s.useOrdinaryRole()
+		s.restart(syscall.SIGTERM, r)
+		s.log.Await(s.t, listening)
+		s.exec("revoke " + privilege + " from pg_monitor")
+		s.send(newEvent(1, "changed"))
+	}
+}
+
+func refuseConnections(s *shop) {
+	admin := pgtest.Pool(s.t, 1)
+	must(admin.Exec(s.t.Context(), "alter database "+s.name+" allow_connections false"))
+	must(admin.Exec(s.t.Context(), "select pg_terminate_backend(pid) from pg_stat_activity where datname = $1", s.name))
+	s.hasNoDatabase = true
+	s.release = func() {
+		must(admin.Exec(s.t.Context(), "alter database "+s.name+" allow_connections true"))
+		s.pool.Reset()
+		s.hasNoDatabase = false
+	}
+	s.send(singleOrders("waiting", 5)...)
+}
+
+func acceptConnections(s *shop) {
+	s.release()
 	s.requireEffects(nil, nil)
-	s.pass(5, s.allProcessed())
-	s.requireQuiet(3)
-	require.NotContains(s.t, s.run("status"), "quiet")
+	s.requireCalm()
+}
+
+// rollOut starts the next instance before it stops the previous one, under traffic.
+func rollOut(s *shop) {
+	previous := instance{process: s.process, log: s.log, ended: s.ended}
+	s.send(traffic("before", 20)...)
+	s.start(good)
+	s.log.Await(s.t, listening)
+	s.send(traffic("during", 20)...)
+	s.pass(1, sums{})
+
+	require.NoError(s.t, previous.process.Process.Signal(syscall.SIGTERM))
+	await.Receive(s.t, previous.ended)
+	s.hasCrashed = true
+	s.send(traffic("after", 20)...)
+
+	s.requireEffects(nil, nil)
+	require.Empty(s.t, append(previous.log.With("ERROR idempotency"), s.log.With("ERROR idempotency")...))
+}
+
+// keepExpiredClaims lets six busy hours pass, in which the service may not delete its claims.
+func keepExpiredClaims(s *shop) {
+	s.useOrdinaryRole()
+	s.exec("revoke delete on idempotency_claim from pg_monitor")
+	s.exec("update idempotency_claim set claimed_at = claimed_at - interval '31 days' where event_id = '" + s.sent[0].ID + "'")
+	deploy(good, 5)(s)
+	s.requireEffects(nil, nil)
+	s.pass(2, s.allProcessed())
+
+	s.send(traffic("later", 5)...)
+	s.requireEffects(nil, nil)
+	s.pass(6*60, s.allProcessed())
+	s.scrapes[len(s.scrapes)-1].isGradual = true
+}
+
+func replayOldEvents(s *shop) {
+	s.exec("update idempotency_claim set claimed_at = claimed_at - interval '20 days'")
+	s.send(s.sent[1])
 }
 
 func handlerIsRenamed(s *shop) {
@@ -145,9 +207,9 @@ func (s *shop) allProcessed() sums {
 	return sums{`outcome="processed"`: float64(2*len(s.sent) - s.processedBefore)}
 }
 
-// ageClaims spreads the claims of each subscriber over 70 minutes that have ended some time ago.
-func (s *shop) ageClaims(by time.Duration) {
-	s.exec(fmt.Sprintf(`update idempotency_claim c set claimed_at = now() - interval '%f seconds' - interval '70 minutes' * share
+// spreadClaims spreads the claims of each subscriber over the last 70 minutes.
+func (s *shop) spreadClaims() {
+	s.exec(`update idempotency_claim c set claimed_at = now() - interval '70 minutes' * share
 		from (select subscriber_id, event_id, percent_rank() over (partition by subscriber_id order by claimed_at desc, event_id) as share from idempotency_claim) r
-		where (r.subscriber_id, r.event_id) = (c.subscriber_id, c.event_id)`, by.Seconds()))
+		where (r.subscriber_id, r.event_id) = (c.subscriber_id, c.event_id)`)
 }

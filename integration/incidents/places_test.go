@@ -1,0 +1,162 @@
+package incidents
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// incident is a row of [incidents].
+type incident struct {
+	// release is the version that runs beforehand, which is [good] by default.
+	release release
+	begin   func(*shop)
+	// isSlow is true if the service needs up to a real minute to notice.
+	isSlow bool
+
+	// Once the service reports the metrics, that many simulated minutes pass.
+	metrics sums
+	minutes int
+
+	// alerts has the names of all that are firing by then, without "Idempotency".
+	alerts string
+	// problems has the counts in status --json. Both headlines must show their total, unless headline is set.
+	problems counts
+	headline headline
+	// log is part of a line that names the cause.
+	log string
+
+	// A place may be silent only if the row says why it can't know, or if nothing is wrong.
+	alertsCannotKnow, statusCannotKnow, logCannotKnow string
+	isHealthy                                         bool
+
+	// repair ends the incident, and checks that each event has had its effects once.
+	repair func(*shop)
+}
+
+// counts has the number of problems of each kind.
+type counts map[string]int
+
+// headline has the beginnings of the first line of status, and of the web UI's heading.
+type headline struct{ status, page string }
+
+var (
+	nothingOpen = headline{status: "Nothing here needs you", page: "No failed or parked events"}
+	incomplete  = headline{status: "This page is incomplete", page: "This page is incomplete"}
+	wentQuiet   = headline{status: "2 things need you", page: "2 handlers went quiet"}
+	// The command can't start without its database, so it prints an error and no JSON.
+	unreachable = headline{status: "idempotency: ", page: "The database is unreachable"}
+)
+
+func willBeRetried(events int) headline {
+	text := fmt.Sprint(events, " parked event")
+	return headline{status: text, page: text}
+}
+
+func (c counts) headline() headline {
+	total := 0
+	for _, count := range c {
+		total += count
+	}
+
+	switch total {
+	case 0:
+		return nothingOpen
+	case 1:
+		return headline{status: "1 thing needs you", page: "1 problem needs attention"}
+	default:
+		return headline{status: fmt.Sprint(total, " things need you"), page: fmt.Sprint(total, " problems need attention")}
+	}
+}
+
+func (in incident) alertNames() (names []string) {
+	for name := range strings.FieldsSeq(in.alerts) {
+		names = append(names, "Idempotency"+name)
+	}
+	return names
+}
+
+// shippedAlerts returns the severity of each alert.
+func shippedAlerts() map[string]string {
+	severities := make(map[string]string)
+	rules := string(must(os.ReadFile("../../metrics/alerts.yml")))
+	for _, match := range regexp.MustCompile(`(?s)- alert: (\w+).*?severity: (\w+)`).FindAllStringSubmatch(rules, -1) {
+		severities[match[1]] = match[2]
+	}
+	return severities
+}
+
+func (in incident) run(s *shop) {
+	require.Equal(s.t, in.isHealthy || in.alertsCannotKnow != "", in.alerts == "", "the row's alerts")
+	require.Equal(s.t, in.isHealthy || in.logCannotKnow != "", in.log == "", "the row's log")
+	isCalm := len(in.problems) == 0 && in.headline != incomplete && in.headline != unreachable
+	require.Equal(s.t, in.isHealthy || in.statusCannotKnow != "", isCalm, "the row's problems")
+
+	start := s.minutes()
+	in.begin(s)
+	if in.log != "" {
+		s.log.Await(s.t, in.log)
+	}
+	s.pass(in.minutes, in.metrics)
+	s.age(in.minutes)
+
+	if in.isHealthy {
+		s.requireAlerts(s.minutes() - start)
+		assert.Empty(s.t, append(s.log.With("in a row"), s.log.With("outbox cannot")...))
+	} else {
+		s.requireAlerts(1, in.alertNames()...)
+	}
+	in.checkOverview(s)
+
+	if in.repair != nil {
+		in.repair(s)
+	}
+}
+
+// checkOverview checks the three places that read the database.
+func (in incident) checkOverview(s *shop) {
+	want := cmp.Or(in.headline, in.problems.headline())
+
+	text, _ := s.command.Run(s.t, "", "status")
+	s.t.Logf("$ idempotency status\n%s", text)
+	assert.Regexp(s.t, "^"+want.status, text)
+	assertClean(s.t, text)
+
+	page := s.overview()
+	assert.Regexp(s.t, "^"+want.page, find(s.t, `<h1>(.*)</h1>`, page))
+	assert.Equal(s.t, !in.isHealthy && in.statusCannotKnow == "", strings.Contains(page, `class="card open"`), "the attention mark")
+
+	asJSON, err := s.command.Run(s.t, "", "status", "--json")
+	if want == unreachable {
+		assert.Error(s.t, err)
+		assert.Contains(s.t, text, in.log)
+		assert.Equal(s.t, 1, strings.Count(page, in.log), "the cause on the page")
+		return
+	}
+
+	var status struct {
+		IsIncomplete bool
+		Problems     []struct {
+			Kind  string
+			Count int
+		}
+	}
+	require.NoError(s.t, json.NewDecoder(strings.NewReader(asJSON)).Decode(&status))
+	got := make(counts)
+	for _, problem := range status.Problems {
+		got[problem.Kind] += problem.Count
+	}
+	assert.Equal(s.t, fmt.Sprint(in.problems), fmt.Sprint(got))
+	assert.Equal(s.t, want == incomplete, status.IsIncomplete)
+}
+
+// assertClean checks for blemishes that any line of output can have.
+func assertClean(t assert.TestingT, text string) {
+	assert.NotRegexp(t, `(error|err)="?<nil>|idempotency: idempotency:`, text)
+}
