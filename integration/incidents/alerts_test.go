@@ -183,5 +183,5 @@ func (s *shop) requireCalm() {
 func (s *shop) requireNothingOpen() {
 	s.t.Helper()
 	require.Regexp(s.t, "^Nothing here needs you\n", s.run("status"))
-	require.Contains(s.t, s.get("/idempotency/"), "<h1>No failed or parked events</h1>")
+	require.Contains(s.t, s.readInTime(s.overview), "<h1>No failed or parked events</h1>")
 }

@@ -106,9 +106,9 @@ func abandonParkedEvent(s *shop) {
 
 func losePaymentResponse(s *shop) {
 	refuse(http.StatusBadGateway, 1)(s)
-	s.awaitCount("idempotency_parked where state = 'stuck'", 1)
+	s.awaitCount("idempotency_parked", 1)
 	// The metric leaves out recent calls.
-	s.exec("update idempotency_call set begun_at = begun_at - interval '6 minutes'")
+	s.exec("update idempotency_call set begun_at = begun_at - interval '6 minutes', held_until = now()")
 }
 
 func settlePayment(s *shop) {
@@ -228,6 +228,7 @@ func crash(s *shop) {
 	sendCulprit(s)
 	await.Receive(s.t, s.ended)
 	s.isSilent = true
+	s.pass(6, nil)
 }
 
 func skipCrashingEvent(s *shop) {

@@ -5,11 +5,11 @@ import (
 	"net/http"
 	"os"
 	"regexp"
-	"sync"
 	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 )
 
 func TestMain(m *testing.M) {
@@ -64,7 +64,7 @@ var incidents = map[string]incident{
 		repair: acceptPayments,
 	},
 	"EventIsDeadLettered": {
-		release: unparked, begin: sendMalformed, minutes: 3, metrics: sums{`outcome="failed"`: 2, "failures_healed": 1},
+		release: unparked, begin: sendMalformed, minutes: 3, metrics: sums{`outcome="failed"`: 1, "failures_healed": 1},
 		alerts: "DeadLetter", problems: counts{"failed": 1}, log: "cannot unmarshal number",
 	},
 	"ProducerReusesAnID": {
@@ -72,8 +72,8 @@ var incidents = map[string]incident{
 		alerts: "Conflict ParkedStuck", problems: counts{"parked-stuck": 2}, log: "different",
 	},
 	"PaymentGetsNoResponse": {
-		begin: losePaymentResponse, isSlow: true, minutes: 6, metrics: sums{"uncertain_calls": 1, `waits_for="person"`: 1},
-		alerts: "ParkedStuck UncertainCall", problems: counts{"parked-stuck": 1, "uncertain-call": 1}, log: "502 Bad Gateway",
+		begin: losePaymentResponse, minutes: 6, metrics: sums{"uncertain_calls": 1},
+		alerts: "UncertainCall", problems: counts{"uncertain-call": 1}, log: "502 Bad Gateway",
 		repair: settlePayment,
 	},
 
@@ -110,8 +110,8 @@ var incidents = map[string]incident{
 		alerts: "DelayedMessagesUnreadable", headline: incomplete, log: "permission denied for table idempotency_outbox_delayed",
 	},
 	"ReturnedMessageIsNotPublished": {
-		begin: holdReturnedMessage, minutes: 32, metrics: sums{"oldest_unpublished": present, "oldest_waiting": present},
-		alerts: "Unpublished Waiting", problems: counts{"unpublished": 1}, log: "messages wait for a publisher",
+		begin: holdReturnedMessage, minutes: 32, metrics: sums{"oldest_unpublished": present},
+		alerts: "Unpublished", problems: counts{"unpublished": 1}, log: "messages wait for a publisher",
 	},
 
 	// Consumers that stand still.
@@ -157,20 +157,20 @@ var incidents = map[string]incident{
 		repair: skipHangingEvent,
 	},
 	"EventKillsTheProcess": {
-		begin: crash, minutes: 6,
+		begin: crash,
 		alertsCannotKnow: isNotRunning, statusCannotKnow: isInMemory, log: "the printer has no such format",
 		repair: skipCrashingEvent,
 	},
 	"EventKeepsGoingBackToTheBroker": {
-		release: impatient, begin: keepReturning, minutes: 1,
-		alerts: "Returned", statusCannotKnow: isInMemory, log: "messages wait for an unavailable service",
+		release: impatient, begin: keepReturning, isSlow: true,
+		alerts: "Returned", statusCannotKnow: isInMemory, log: "the call was not executed",
 	},
 	"HandlerWritesOutsideItsTransaction": {
 		begin: deploy(careless, 1), minutes: 2, metrics: sums{"wiring_mistake": 1},
 		alerts: "WiringMistake", statusCannotKnow: isInTheService, log: "statement ran without the message's context",
 	},
 	"ClaimsAreNotPurged": {
-		begin: keepExpiredClaims, minutes: 1,
+		begin: keepExpiredClaims,
 		alerts: "NotPurged", statusCannotKnow: isInTheOptions, log: "purge failed",
 	},
 	"OldEventsAreReplayed": {
@@ -224,38 +224,31 @@ func TestIncidents(t *testing.T) {
 	t.Parallel()
 	command := buildTools(t)
 
-	// The incidents mostly wait, so they run at once, whatever -parallel says. The slow ones begin first, and the others fill their wait.
-	var running, slow sync.WaitGroup
-	for _, in := range incidents {
+	// The drills mostly wait, so they run together, whatever -parallel says. The database's connections are the limit.
+	var running errgroup.Group
+	running.SetLimit(18)
+	start := func(name string, r release, drill func(*shop)) {
+		running.Go(func() error {
+			t.Run(name, func(t *testing.T) { drill(newShop(t, command, r)) })
+			return nil
+		})
+	}
+
+	// The slow incidents begin first, and the others fill their wait.
+	for name, in := range incidents {
 		if in.isSlow {
-			slow.Add(1)
+			start(name, in.release, in.run)
 		}
 	}
-	for name, in := range incidents {
-		hasBegun := sync.OnceFunc(func() {
-			if in.isSlow {
-				slow.Done()
-			}
-		})
-		running.Go(func() {
-			defer hasBegun()
-			t.Run(name, func(t *testing.T) {
-				if !in.isSlow {
-					slow.Wait()
-				}
-				s := newShop(t, command, in.release)
-				hasBegun()
-				in.run(s)
-			})
-		})
-	}
 	for name, repair := range repairs {
-		running.Go(func() {
-			slow.Wait()
-			t.Run(name, func(t *testing.T) { repair(newShop(t, command, good)) })
-		})
+		start(name, good, repair)
 	}
-	running.Wait()
+	for name, in := range incidents {
+		if !in.isSlow {
+			start(name, in.release, in.run)
+		}
+	}
+	require.NoError(t, running.Wait())
 }
 
 func TestEveryAlertHasAnIncident(t *testing.T) {

@@ -10,6 +10,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 
 // incident is a row of [incidents].
@@ -20,7 +22,7 @@ type incident struct {
 	// isSlow is true if the service needs up to a real minute to notice.
 	isSlow bool
 
-	// Once the service reports the metrics, that many simulated minutes pass.
+	// Once the service reports the metrics, that many simulated minutes pass. Some incidents let them pass in begin.
 	metrics sums
 	minutes int
 
@@ -103,8 +105,10 @@ func (in incident) run(s *shop) {
 	if in.log != "" {
 		s.log.Await(s.t, in.log)
 	}
-	s.pass(in.minutes, in.metrics)
-	s.age(in.minutes)
+	if in.minutes > 0 {
+		s.pass(in.minutes, in.metrics)
+		s.age(in.minutes)
+	}
 
 	if in.isHealthy {
 		s.requireAlerts(s.minutes() - start)
@@ -123,16 +127,23 @@ func (in incident) run(s *shop) {
 func (in incident) checkOverview(s *shop) {
 	want := cmp.Or(in.headline, in.problems.headline())
 
-	text, _ := s.command.Run(s.t, "", "status")
+	text := s.readInTime(func() string {
+		out, _ := s.command.Run(s.t, "", "status")
+		return out
+	})
 	s.t.Logf("$ idempotency status\n%s", text)
 	assert.Regexp(s.t, "^"+want.status, text)
 	assertClean(s.t, text)
 
-	page := s.overview()
+	page := s.readInTime(s.overview)
 	assert.Regexp(s.t, "^"+want.page, find(s.t, `<h1>(.*)</h1>`, page))
 	assert.Equal(s.t, !in.isHealthy && in.statusCannotKnow == "", strings.Contains(page, `class="card open"`), "the attention mark")
 
-	asJSON, err := s.command.Run(s.t, "", "status", "--json")
+	var err error
+	asJSON := s.readInTime(func() (out string) {
+		out, err = s.command.Run(s.t, "", "status", "--json")
+		return out
+	})
 	if want == unreachable {
 		assert.Error(s.t, err)
 		assert.Contains(s.t, text, in.log)
@@ -156,7 +167,16 @@ func (in incident) checkOverview(s *shop) {
 	assert.Equal(s.t, want == incomplete, status.IsIncomplete)
 }
 
+// readInTime reads an overview until the machine is fast enough for its timeouts.
+func (s *shop) readInTime(read func() string) (text string) {
+	await.True(s.t, func() bool {
+		text = read()
+		return !strings.Contains(text, "the database took longer") && !strings.Contains(text, "didn't respond within")
+	})
+	return text
+}
+
 // assertClean checks for blemishes that any line of output can have.
 func assertClean(t assert.TestingT, text string) {
-	assert.NotRegexp(t, `(error|err)="?<nil>|idempotency: idempotency:`, text)
+	assert.Empty(t, regexp.MustCompile(`.*(err(or)?="?<nil>|idempotency: idempotency:).*`).FindAllString(text, -1))
 }
