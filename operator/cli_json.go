@@ -59,7 +59,8 @@ func newStatusJSON(s *status, database string) statusJSON {
 // pointers is set.
 //
 // Only a processed event has its fields at the top level, because scripts take a SubscriberID there
-// as proof that the event was processed.
+// as proof that the event was processed. A final failure has them too, as it has in every release,
+// and like a processed event it needs no further delivery.
 type entryJSON struct {
 	Kind string `json:"Kind"`
 	*idempotency.Record
@@ -69,6 +70,8 @@ type entryJSON struct {
 	Call      *call               `json:"Call,omitempty"`
 	Outbox    *outboxMessage      `json:"Outbox,omitempty"`
 	Changes   []audit.Change      `json:"Changes,omitempty"`
+
+	IsFinalFailure bool `json:"IsFinalFailure,omitempty"`
 }
 
 func newEntriesJSON(result *lookupResult) []entryJSON {
@@ -86,6 +89,9 @@ func newEntriesJSON(result *lookupResult) []entryJSON {
 		if parking.IsDiscarded(record) {
 			entry = entryJSON{Kind: "discarded", Discarded: record}
 		}
+		if final := finalFailureOf(record, result.Changes); final != nil {
+			entry = finalFailureJSON(record, final)
+		}
 		entry.Changes = changes[record.SubscriberID]
 		entries = append(entries, entry)
 	}
@@ -102,6 +108,18 @@ func newEntriesJSON(result *lookupResult) []entryJSON {
 		entries = append(entries, entryJSON{Kind: "outbox", Outbox: result.OutboxMessage, Changes: changes[noHandler]})
 	}
 	return emptyIfNil(entries)
+}
+
+func finalFailureJSON(claim *idempotency.Record, final *audit.Change) entryJSON {
+	failed := newFailure(idempotency.FailedEvent{
+		Key:      claim.Key,
+		Topic:    claim.Topic,
+		Outcome:  idempotency.Failed,
+		Error:    final.Position,
+		FailedAt: final.ChangedAt,
+		Times:    1,
+	})
+	return entryJSON{Kind: "failed", Record: claim, Failed: &failed, IsFinalFailure: true}
 }
 
 // emptyIfNil makes an empty list encode as [] rather than null.

@@ -113,6 +113,23 @@ func TestFailureInABusyDatabase(t *testing.T) {
 		require.Equal(t, 8, strings.Count(strings.Join(logs.All(), "\n"), "can't save an event's error"))
 	})
 
+	inBubble(t, "KeepsEveryFinalFailure", func(t *testing.T) {
+		store := &busyStore{faultyStore: setup(t).store, takes: 15 * time.Second}
+		idem, err := idempotency.New(store, subscriber, idempotency.WithLogger(watermill.NopLogger{}))
+		require.NoError(t, err)
+
+		for i := range 40 {
+			go func() {
+				_, _ = idem.Middleware(withCallback(markFailed, failsWith(errNoAddress)))(order(strconv.Itoa(i)))
+			}()
+		}
+		wait(14 * time.Second)
+		require.EqualValues(t, 32, store.begun.Load())
+		wait(time.Minute)
+
+		require.EqualValues(t, 40, store.saved.Load())
+	})
+
 	// These take real time, because a closing router waits for a mutex, which stops a simulated clock.
 	for name, pub := range map[string]message.Publisher{"AfterTheFailure": &topic{}, "DuringTheHandler": &topic{}, "WithoutPublisher": nil} {
 		t.Run("SurvivesAShutdown"+name, func(t *testing.T) {

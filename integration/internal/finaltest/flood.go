@@ -195,6 +195,8 @@ func testSearchFindsOldFailures(t *testing.T, d dbtest.Driver) {
 	require.Equal(t, 1, strings.Count(out, "processed at"), out)
 	require.Equal(t, 34, strings.Count(page.Body.String(), "carrier: 422"), page.Body)
 	require.Equal(t, 1, strings.Count(page.Body.String(), "<small>processed"))
+	require.Regexp(t, `(?s)"Kind": "failed",\s+"SubscriberID": "ship".*"Error": "carrier: 422".*"IsFinalFailure": true`, f.run("event order-000 --json"))
+	require.Contains(t, f.run("event order-034 --json"), `"Kind": "processed"`)
 }
 
 func testFloodOnShards(t *testing.T, d dbtest.Driver) {

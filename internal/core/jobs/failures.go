@@ -160,8 +160,10 @@ func (f *Failures) save(ctx context.Context, result event.Result) {
 		key.EventID = ""
 	}
 
+	// A handled failure is never dropped, because without its record the event would look processed.
+	// The wait in reserveSave limits how fast such saves can pile up.
 	isReserved := f.reserveSave()
-	if !isReserved {
+	if !isReserved && !result.IsFailureHandled {
 		f.logger.Error(notSavedMessage, errSlowSave, result.Fields())
 		return
 	}
@@ -174,6 +176,10 @@ func (f *Failures) save(ctx context.Context, result event.Result) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+
+		if !isReserved {
+			f.activeSaves <- struct{}{}
+		}
 		defer f.releaseSave()
 
 		if err := f.write(ctx, key, result, text); err != nil {
