@@ -4,17 +4,14 @@ import (
 	"context"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
+// forgetAction gets its consequence from [prepareForget].
 var forgetAction = action{
 	Question: "Process this event again?",
-	Consequence: "The handler will run again the next time this event is delivered. " +
-		"Undo the handler's earlier writes first, or they'll be applied twice. " +
-		"The event will run out of order, so it may overwrite newer data; " +
-		`if order matters, use "idempotency forget --since" instead. ` +
-		"Any messages that the handler returned for this event and that haven't been published yet will be deleted.",
-	Button: "Process again",
+	Button:   "Process again",
 
 	successText: "The claim was deleted, so the handler will process the event the next time it's delivered, " +
 		"after any newer events. To have it delivered, replay it, resend it with the same event ID, " +
@@ -48,6 +45,13 @@ func prepareForget(ctx context.Context, store Store, c *change) error {
 	if err := prepareClaim(ctx, store, c); err != nil {
 		return err
 	}
+
+	forgetSince := display.CommandWithFlags([]string{forgetName, c.Owner}, "--since", "TIME")
+	c.Consequence = "The handler will run again the next time this event is delivered. " +
+		"Undo the handler's earlier writes first, or they'll be applied twice. " +
+		"The event will run out of order, so it may overwrite newer data; " +
+		`if order matters, use "` + forgetSince + `" instead. ` +
+		"Any messages that the handler returned for this event and that haven't been published yet will be deleted."
 
 	if parking.IsDiscarded(c.Record) {
 		c.Consequence = "This event was discarded or skipped, so there are no writes to undo. " +

@@ -25,7 +25,7 @@ func TestRefusalsAdviseNoHarm(t *testing.T) {
 
 	for line, want := range map[string]string{
 		"forget " + label + " " + since:    "first undo what the handler wrote for each.*" + undoAgain,
-		"forget shipping " + since:         `run pause "shipping".*` + undoAgain,
+		"forget shipping " + since:         `run "idempotency pause shipping".*` + undoAgain,
 		"forget hostile " + since:          "may be ignoring the pause.*" + undoAgain,
 		"forget billing.capture " + since:  "has parked events.*restore them first.*resume.*resolve each parked event.*idempotency parked ID",
 		"forget shipping order/1 " + since: "To forget a single event, leave out --since",

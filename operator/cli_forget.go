@@ -125,10 +125,10 @@ func (c *cli) executeForget(ctx context.Context, claims *claimRange) error {
 	if result.kept > 0 {
 		return fmt.Errorf("kept %s for events whose returned messages haven't been published yet. "+
 			"If you've undone the handler's writes for those events, "+
-			`run "idempotency forget" with each event ID before you resume the handler. `+
+			`run "%s" with each event ID before you resume the handler. `+
 			"Forgetting an event also deletes its unpublished messages, "+
 			"so only forget events that the broker will redeliver",
-			display.Plural(result.kept, "claim"))
+			display.Plural(result.kept, "claim"), display.Command(forgetName, claims.subscriberID, "ID"))
 	}
 	return nil
 }

@@ -112,5 +112,8 @@ func (c *cli) showLookup(result *lookupResult) error {
 	c.printLookupSubject(result)
 	listsErr := c.printLists(&result.Lists, truncationHint)
 	matchesErr := c.printPartialMatches(result.Matches)
+	if hint := result.OutboxHint(); hint != "" {
+		fmt.Fprintln(c.out, hint, `Run "idempotency status" for details.`)
+	}
 	return errors.Join(listsErr, matchesErr, readErr)
 }

@@ -19,8 +19,8 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 		fmt.Fprintln(p.out, warning)
 	}
 	for _, dropped := range l.Dropped {
-		fmt.Fprintf(p.out, "%s Then clear this warning with: dismiss %q %q\n",
-			dropped.State(), dropped.SubscriberID, dropped.EventID)
+		fmt.Fprintf(p.out, "%s Then clear this warning with: %s\n",
+			dropped.State(), display.Command(dismissName, dropped.SubscriberID, dropped.EventID))
 	}
 
 	err := p.printTables(
@@ -34,8 +34,9 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 		finalFailuresTable(l.FinalFailures),
 	)
 
-	if len(l.FinalFailures) == perPage {
-		fmt.Fprintln(p.out, "These are the latest final failures. To see them all, run: changes SUBSCRIBER")
+	if len(l.FinalFailures) >= perPage {
+		fmt.Fprintln(p.out, "These are the latest final failures. To see them all, run:",
+			display.CommandWithFlags([]string{changesName, l.FinalFailures[0].SubscriberID}, "--final-failures"))
 	}
 	for _, box := range l.Outboxes {
 		p.printOutboxAdvice(box)
@@ -44,8 +45,8 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 		fmt.Fprintln(p.out, warning)
 	}
 	for _, stats := range firstPage(l.HandlersWithSeveralGroups()) {
-		fmt.Fprintf(p.out, "\nTo retry all parked events for %s, run: retry-all %q\n",
-			display.Line(stats.Name), stats.Name)
+		fmt.Fprintf(p.out, "\nTo retry all parked events for %s, run: %s\n",
+			display.Line(stats.Name), display.Command(retryAllName, stats.Name))
 	}
 	if l.NextPage() > 0 {
 		fmt.Fprintf(p.out, "\nOnly the first %d entries in each list are shown. %s\n", perPage, truncationHint)

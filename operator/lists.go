@@ -71,6 +71,17 @@ func (l *lists) ShownParkedGroups() []parkedGroup {
 	return onPage(l.parkedGroups, l.page)
 }
 
+// ShownParkingNames returns the handlers that [lists.ShownParkedGroups] belong to.
+func (l *lists) ShownParkingNames() []string {
+	var names []string
+	for _, group := range l.ShownParkedGroups() {
+		names = append(names, group.Name)
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
 // ShownParkedEvents returns the parked events on the current page.
 func (l *lists) ShownParkedEvents() []parkedEvent {
 	return onPage(l.parkedEvents, l.page)

@@ -30,6 +30,12 @@ func (r relatedFilter) matchesUnpublished(e idempotency.UnpublishedEvent) bool {
 	return r.matches(e.EventID, e.SubscriberID)
 }
 
+// matchesOutbox reports whether the outbox's first message has the text in its ID. An exact match
+// counts too, since nothing else in the result shows that message.
+func (r relatedFilter) matchesOutbox(o outbox) bool {
+	return r.text != "" && o.First != nil && strings.Contains(o.First.ID(), r.text)
+}
+
 func (r relatedFilter) matches(id string, otherFields ...string) bool {
 	if r.text == "" || id == r.text {
 		return false

@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -40,6 +41,9 @@ type lookupResult struct {
 	// Lists has related items, such as a group's members or the problems that mention Text.
 	Lists lists
 
+	// otherOutboxes need attention, but have no known connection to Text.
+	otherOutboxes []outbox
+
 	notFoundText string
 }
 
@@ -48,12 +52,31 @@ type lookupResult struct {
 func (r *lookupResult) NotFound() string {
 	// A group needs no check of its own, since its members are in Lists and count as related.
 	hasSubject := r.exists() || r.OutboxMessage != nil
-	hasRelated := !r.Matches.isEmpty() || r.Lists.maxLength() > 0 || len(r.Lists.FinalFailures) > 0
+	hasRelated := !r.Matches.isEmpty() || len(r.Lists.Outboxes) > 0 ||
+		r.Lists.maxLength() > 0 || len(r.Lists.FinalFailures) > 0
 
 	if hasSubject || hasRelated || len(r.Lists.Missing) > 0 {
 		return ""
 	}
 	return r.notFoundText
+}
+
+// OutboxHint names the outboxes in which the event's messages could be held up, since a search
+// doesn't look inside them. It returns "" for an event that no handler has processed, which can't
+// have any messages. An unknown ID may be that of a waiting message itself.
+func (r *lookupResult) OutboxHint() string {
+	hasClaims := len(r.Records) > 0 || (r.Matches != nil && len(r.Matches.Claims.Found) > 0)
+	mayHaveMessages := hasClaims || r.NotFound() != ""
+	if len(r.otherOutboxes) == 0 || !mayHaveMessages {
+		return ""
+	}
+
+	var names []string
+	for _, box := range r.otherOutboxes {
+		names = append(names, display.Line(box.Name))
+	}
+	return "If this event has outgoing messages, they may be waiting in an outbox that needs attention: " +
+		strings.Join(slices.Compact(names), ", ") + "."
 }
 
 // MessagesPerRecord returns how many unpublished messages to show for each claim, so that together

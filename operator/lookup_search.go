@@ -51,6 +51,7 @@ func (f finder) search(ctx context.Context, input string) *lookupResult {
 
 	// Watching an outbox comes last, or it would use up the scan's time.
 	diagnoseOutboxes(ctx, problems.outboxes)
+	troubledOutboxes := filter(problems.outboxes, outbox.needsAttention)
 
 	result := &lookupResult{
 		Text:         text,
@@ -67,10 +68,9 @@ func (f finder) search(ctx context.Context, input string) *lookupResult {
 			failureGroups:  ungrouped(filter(problems.failed, related.matchesFailure)),
 			unpublished:    filter(problems.unpublished, related.matchesUnpublished),
 			parkedEvents:   relatedParked,
-
-			// Any of these outboxes could be holding up this event's messages.
-			Outboxes: filter(problems.outboxes, outbox.needsAttention),
+			Outboxes:       filter(troubledOutboxes, related.matchesOutbox),
 		},
+		otherOutboxes: filter(troubledOutboxes, func(o outbox) bool { return !related.matchesOutbox(o) }),
 	}
 
 	for _, failed := range latestPerEvent(finalFailures) {

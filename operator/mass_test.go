@@ -68,7 +68,7 @@ func TestRetryAll(t *testing.T) {
 	s.stick(t, "other", "no card", "")
 	_, body := request(t, http.MethodGet, s.URL, http.Header{"X-Guest": {"1"}})
 	require.NotContains(t, body, "Retry all")
-	require.Contains(t, s.run(t, "status"), `retry-all "ship"`)
+	require.Contains(t, s.run(t, "status"), "run: idempotency retry-all ship\n")
 	s.IsFixed.Store(true)
 
 	result := s.submit(t, link(t, s.get(t, ""), "?do=retry-all"), "")

@@ -181,6 +181,27 @@ func TestWatchingAnOutboxTakesNoTimeFromASearch(t *testing.T) {
 		page := serve(t, operator.Handler(store, nil), http.MethodGet, "?event=rder")
 
 		require.Equal(t, startedAt, scannedAt, "the scan must come before the two-second watch")
-		require.Contains(t, page, "not being published")
+		require.Contains(t, page, "an outbox that needs attention")
 	})
+}
+
+func TestSearchReportsOnAnOutboxOnlyIfTheEventBlocksIt(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.BlockOutbox(t, "labels")
+	s.stick(t, "parked/1", "no rate", "")
+	const hint = "may be waiting in an outbox that needs attention: idempotency_outbox."
+
+	for id, want := range map[string]struct{ hasHint, hasReport bool }{
+		"order/1":  {hasHint: true},
+		"der/1":    {hasHint: true},
+		"unknown":  {hasHint: true},
+		"parked/1": {},
+		"labels":   {hasReport: true},
+	} {
+		for _, out := range []string{s.run(t, "event", id), s.get(t, "?event="+id)} {
+			require.Equal(t, want.hasHint, strings.Contains(out, hint), out)
+			require.Equal(t, want.hasReport, strings.Contains(out, "discard-outbox idempotency_outbox"), out)
+		}
+	}
 }

@@ -63,7 +63,7 @@ func TestOverdueDelayedMessagesNeedAttention(t *testing.T) {
 		require.Contains(t, out, "outbox.WithDelays")
 		require.NotContains(t, out, "discard-outbox")
 	}
-	require.Contains(t, s.run(t, "event", "order/1"), "overdue by 2 hours")
+	require.Contains(t, s.run(t, "event", "order/1"), "an outbox that needs attention: idempotency_outbox.")
 	require.Regexp(t, highlightedOutboxes+`(?s).*_delayed <small class="warm">3 delayed`, s.get(t, ""))
 
 	s.BlockOutbox(t, "large")

@@ -1,6 +1,9 @@
 package operator_test
 
 import (
+	"html"
+	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -11,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/operator"
 )
 
 // awkwardName needs quotes in a shell, and looks like a flag.
@@ -68,6 +72,36 @@ func TestRetriesWarnThatAFailureMayBeFinal(t *testing.T) {
 
 		require.Equal(t, 1, strings.Count(out, "another failure may be final"), out)
 	}
+}
+
+// The Retry buttons ask for no confirmation, so the warning has to be next to them.
+func TestPageWarnsThatAFailureMayBeFinal(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.parkAwkward(t, "placed/1", parked.Stuck)
+	of := "&of=" + url.QueryEscape(awkwardName)
+
+	for _, query := range []string{"", "?event=placed/1", "?group=" + parked.GroupOf("no rate") + of, "?do=correct&id=1" + of} {
+		page := html.UnescapeString(serve(t, operator.WithCorrections(operator.Handler(s.Store, anybody)), http.MethodGet, query))
+
+		require.Contains(t, page, "failure may be final", query)
+		require.Contains(t, s.paste(t, page, `save the output of(?: "|:</p>\s*<p><code>)(.*?)(?:"\.|</code>)`), "placed/1", query)
+	}
+
+	require.NotContains(t, serve(t, operator.Handler(s.Store, nil), http.MethodGet, ""), "may be final", "there are no buttons")
+	require.Contains(t, html.UnescapeString(s.get(t, "?do=skip&of=billing&id=a+b")), "<code>idempotency skip billing 'a b'</code>")
+}
+
+func TestStatusSuggestsARetryThatCanBePasted(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.parkAwkward(t, "placed/1", parked.Stuck)
+	other := parked.Event{Name: awkwardName, SubscriberID: awkwardName, EventID: "placed/2", Message: message.NewMessage("2", nil)}
+	require.NoError(t, s.table().Park(t.Context(), other, parked.Failure{State: parked.Stuck, Error: "timeout"}, parked.Limits{}))
+
+	out := s.paste(t, s.run(t, "status"), `To retry all parked events for .*, run: (.*)`)
+
+	require.Contains(t, out, "A retry was requested for 2 events")
 }
 
 func TestSuggestedCommandsCanBePasted(t *testing.T) {

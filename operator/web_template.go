@@ -72,12 +72,14 @@ func parsePage(files assets, formatPayload func(limit int, payload []byte) strin
 		"finalFailureReason": finalFailureReason,
 
 		// Explanations that the CLI prints too.
-		"auditSentence": auditSentence,
-		"conflict":      parkedConflictAdvice,
-		"omittedErrors": omittedErrors,
-		"quietCauses":   quietCauses,
-		"quietLead":     func() string { return quietLead },
-		"unfinished":    func() string { return unfinishedText },
+		"auditSentence":    auditSentence,
+		"command":          display.Command,
+		"conflict":         parkedConflictAdvice,
+		"finalConsequence": func() string { return finalConsequence },
+		"omittedErrors":    omittedErrors,
+		"quietCauses":      quietCauses,
+		"quietLead":        func() string { return quietLead },
+		"unfinished":       func() string { return unfinishedText },
 
 		// Long lists.
 		"first":  firstItems,

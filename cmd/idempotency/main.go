@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"os/signal"
 	"regexp"
@@ -99,7 +100,18 @@ func runOperatorCommand(ctx context.Context, config storeConfig, args []string, 
 	}
 	defer closeStore()
 
+	// On a terminal, a change's log line would only repeat its confirmation. Anywhere else, the
+	// output may be collected as a record of the change.
+	if isTerminal(os.Stderr) {
+		slog.SetLogLoggerLevel(slog.LevelWarn)
+	}
+
 	return operator.Run(ctx, store, args, in, out)
+}
+
+func isTerminal(file *os.File) bool {
+	info, err := file.Stat()
+	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }
 
 // libraryPrefixes matches the library's name only where an error can begin, because a host, a file

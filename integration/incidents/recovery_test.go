@@ -221,11 +221,11 @@ func (f *fleet) lackingRows() int {
 // obey does the first thing that the error of forget --since advises.
 func (r *recovery) obey(out string) {
 	advice := find(r.t, `nothing was changed[^;.]*[;.] (.*)`, out)
-	switch regexp.MustCompile(`--yes|discard|run pause|restore them|first undo`).FindString(advice) {
+	switch regexp.MustCompile(`--yes|discard|idempotency pause|restore them|first undo`).FindString(advice) {
 	case "--yes":
 		r.run("forget", labels, "--since", r.since, "--yes")
-	case "run pause":
-		r.run("pause", find(r.t, `run pause "(.*?)"`, advice))
+	case "idempotency pause":
+		r.run("pause", find(r.t, `"idempotency pause (.*?)"`, advice))
 	case "restore them":
 		if r.undone != "" {
 			r.putBack()
