@@ -15,36 +15,15 @@ import (
 // audit log shows that it failed.
 
 const (
-	// finalFailureWindow is how long a final failure stays in the overview.
-	finalFailureWindow = 24 * time.Hour
-
-	// The overview reads this many of each handler's latest audit records.
-	overviewAuditDepth = 100
-
 	// A search looks for its text in this many of each handler's latest final failures.
 	searchAuditDepth = 1000
 
-	// finalFailuresTimeout bounds the queries for all handlers together.
+	// finalFailuresTimeout bounds a search's queries for all handlers together.
 	finalFailuresTimeout = time.Second
 )
 
-// readRecentFinalFailures returns the final failures for the overview. They aren't worth waiting
-// for if the database has already failed to deliver another section.
-func (r *sectionReader) readRecentFinalFailures(ctx context.Context, subscribers []subscriber) []audit.Change {
-	if len(r.missing) > 0 {
-		return nil
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, finalFailuresTimeout)
-	defer cancel()
-
-	failures := listFinalFailures(ctx, r.store, subscribers, overviewAuditDepth)
-	isRecent := func(record audit.Change) bool { return time.Since(record.ChangedAt) < finalFailureWindow }
-	return firstPage(filter(failures, isRecent))
-}
-
 // searchFinalFailures returns the latest final failures that mention a search text, unless their
-// events have been finished again. Like the overview, it skips them if another section has failed.
+// events have been finished again. It skips them if another section has failed.
 func (r *sectionReader) searchFinalFailures(ctx context.Context, related relatedFilter) []finalFailure {
 	if len(r.missing) > 0 {
 		return nil
@@ -91,19 +70,6 @@ func findFinalFailures(ctx context.Context, store Store, claims []*idempotency.R
 
 func newestFailureFirst(a, b finalFailure) int {
 	return newestChangeFirst(a.Change, b.Change)
-}
-
-// listFinalFailures returns the final failures that it can read, newest first. They need no action,
-// so a slow or locked audit log mustn't change the exit code of the status command.
-func listFinalFailures(ctx context.Context, store Store, subscribers []subscriber, depth int) []audit.Change {
-	var failures []audit.Change
-	for _, sub := range subscribers {
-		records, _ := listChanges(ctx, store, sub.SubscriberID, depth)
-		failures = append(failures, filter(records, isFinalFailure)...)
-	}
-
-	slices.SortStableFunc(failures, newestChangeFirst)
-	return failures
 }
 
 func isFinalFailure(record audit.Change) bool {

@@ -31,7 +31,7 @@ type sums map[string]float64
 // present stands for any sum above 0.
 const present = -1
 
-var idle = sums{"parked_events": 0, "outbox_messages": 0, "oldest_waiting": 0}
+var idle = sums{"parked_events": 0, "parking_full": 0, "outbox_messages": 0, "oldest_waiting": 0}
 
 // pass waits for a scrape with the sums, because the metrics have a cache. Then it lets simulated minutes pass in that state.
 func (s *shop) pass(minutes int, want sums) {

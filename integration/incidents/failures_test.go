@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -55,6 +56,19 @@ func rejectOrdersFromAbroad(s *shop) {
 
 func reprocessOrdersFromAbroad(s *shop) {
 	s.requireStatus("31 events failed for good in "+labels, "422 Unprocessable Entity")
+	suggestion := find(s.t, `(idempotency changes .*)`, s.run("status"))
+	require.Contains(s.t, must(s.shell(suggestion, "")), "31 still failed")
+
+	s.restart(syscall.SIGTERM, good)
+	recoverFromFlood(s, time.Now().Add(-time.Hour).UTC().Format("2006-01-02T15:04:05.000Z"))
+
+	// These are the rows of a run without the bad release.
+	declined := slices.DeleteFunc(slices.Clone(s.sent), func(e event) bool { return !e.IsDeclined })
+	s.requireEffects(declined, nil)
+	s.awaitRows("failure", declined)
+	require.Regexp(s.t, "^Nothing here needs you\n", s.run("status"))
+	s.pass(65, idle)
+	s.requireAlerts(1)
 }
 
 func declineSomeOrders(s *shop) {

@@ -171,7 +171,7 @@ var incidents = map[string]incident{
 	},
 	"ClaimsAreNotPurged": {
 		begin: keepExpiredClaims,
-		alerts: "NotPurged", statusCannotKnow: isInTheOptions, log: "purge failed",
+		alerts: "NotPurged", statusCannotKnow: isInTheOptions, log: "rows are under a legal hold",
 	},
 	"OldEventsAreReplayed": {
 		begin: replayOldEvents, minutes: 2, metrics: sums{`outcome="duplicate"`: 2},

@@ -137,7 +137,9 @@ func (in incident) checkOverview(s *shop) {
 
 	page := s.readInTime(s.overview)
 	assert.Regexp(s.t, "^"+want.page, find(s.t, `<h1>(.*)</h1>`, page))
-	assert.Equal(s.t, !in.isHealthy && in.statusCannotKnow == "", strings.Contains(page, `class="card open"`), "the attention mark")
+	if want != incomplete {
+		assert.Equal(s.t, len(in.problems) > 0 || want == unreachable, strings.Contains(page, `class="card open"`), "the attention mark")
+	}
 
 	var err error
 	asJSON := s.readInTime(func() (out string) {

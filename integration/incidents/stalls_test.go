@@ -121,8 +121,8 @@ func rollOut(s *shop) {
 
 // keepExpiredClaims lets six busy hours pass, in which the service may not delete its claims.
 func keepExpiredClaims(s *shop) {
-	s.useOrdinaryRole()
-	s.exec("revoke delete on idempotency_claim from pg_monitor")
+	s.exec(`create function keep_rows() returns trigger language plpgsql as $$ begin raise 'rows are under a legal hold'; end $$;
+		create trigger keep_rows before delete on idempotency_claim for each row execute function keep_rows()`)
 	s.exec("update idempotency_claim set claimed_at = claimed_at - interval '31 days' where event_id = '" + s.sent[0].ID + "'")
 	deploy(good, 5)(s)
 	s.requireEffects(nil, nil)

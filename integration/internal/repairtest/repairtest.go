@@ -50,6 +50,8 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"Erasure":                         erasure,
 		"SearchForAPart":                  searchForAPart,
 		"QuietHandlers":                   quietHandlers,
+		"HabituallyQuietHandlers":         habituallyQuietHandlers,
+		"FloodsAreToldFromDeclines":       floodsAreToldFromDeclines,
 		"DatabaseIsNamed":                 databaseIsNamed,
 		"PauseHoldsParkedEvents":          pauseHoldsParkedEvents,
 		"ResumeConcernsTheSeenPause":      resumeConcernsThePauseThatWasSeen,
