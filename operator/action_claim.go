@@ -60,9 +60,8 @@ func prepareForget(ctx context.Context, store Store, c *change) error {
 		return nil
 	}
 
-	// The audit log is best effort, so the question does without it after an error.
-	failures, _ := findFinalFailures(ctx, store, []*idempotency.Record{c.Record})
-	if len(failures) > 0 {
+	c.IsFinalFailure = isFinalFailureClaim(ctx, store, c.Record)
+	if c.IsFinalFailure {
 		c.Consequence = "This event failed permanently, so the handler's writes were rolled back. " +
 			"The handler will process it the next time it's delivered, after any newer events. " + undoCallbackAdvice
 	}

@@ -96,11 +96,15 @@ func checkSkippable(ctx context.Context, store Store, key idempotency.Key) error
 
 	// A claim is reason enough to refuse, so the error matters only if none was found.
 	record, err := store.Lookup(ctx, key)
-	if record != nil {
-		return fmt.Errorf("%w: %s, so redeliveries are already being skipped",
-			errRefused, claimReason(record, "the handler"))
+	if record == nil {
+		return err
 	}
-	return err
+
+	reason := claimReason(record, "the handler")
+	if isFinalFailureClaim(ctx, store, record) {
+		reason = "the event has failed for good"
+	}
+	return fmt.Errorf("%w: %s, so redeliveries are already being skipped", errRefused, reason)
 }
 
 // prepareSkipOfParked sets c.Parked if the event to skip turns out to be parked. A skip also works

@@ -77,6 +77,9 @@ type change struct {
 	// Caution is an optional warning to show before the user confirms.
 	Caution string
 
+	// IsFinalFailure is true if the claim to forget was left by an OnFinalFailure callback.
+	IsFinalFailure bool
+
 	// finalWarning is the part of a retry's Consequence that is shown even if there's no prompt.
 	finalWarning string
 

@@ -3,6 +3,7 @@ package operator
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
@@ -15,7 +16,7 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 	for _, paused := range l.Pauses {
 		fmt.Fprintln(p.out, display.Line(paused.SubscriberID), paused.State())
 	}
-	for _, warning := range l.ParkingWarnings() {
+	for _, warning := range slices.Concat(l.ParkingWarnings(), l.BacklogWarnings()) {
 		fmt.Fprintln(p.out, warning)
 	}
 	for _, dropped := range l.Dropped {

@@ -68,6 +68,13 @@ func findFinalFailures(ctx context.Context, store Store, claims []*idempotency.R
 	return failures, err
 }
 
+// isFinalFailureClaim only decides on a message's wording, so it does without the audit log after an
+// error.
+func isFinalFailureClaim(ctx context.Context, store Store, claim *idempotency.Record) bool {
+	failures, _ := findFinalFailures(ctx, store, []*idempotency.Record{claim})
+	return len(failures) > 0
+}
+
 func newestFailureFirst(a, b finalFailure) int {
 	return newestChangeFirst(a.Change, b.Change)
 }

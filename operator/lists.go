@@ -147,8 +147,8 @@ func (l *lists) HasStuckGroup() bool {
 	return len(l.backlogs) > 0 || slices.ContainsFunc(l.ShownParkedGroups(), isStuck)
 }
 
-// ParkingWarnings returns a warning for each handler that isn't retrying its parked events, isn't
-// getting through them, or has no room to park more.
+// ParkingWarnings returns a warning for each handler that isn't retrying its parked events, or has
+// no room to park more.
 func (l *lists) ParkingWarnings() []advice {
 	var warnings []advice
 	for _, stats := range l.parkingStats {
@@ -159,6 +159,12 @@ func (l *lists) ParkingWarnings() []advice {
 			warnings = append(warnings, parkingFullWarning(stats))
 		}
 	}
+	return warnings
+}
+
+// BacklogWarnings returns a warning for each handler whose retries aren't clearing its parked events.
+func (l *lists) BacklogWarnings() []advice {
+	var warnings []advice
 	for _, backlog := range l.backlogs {
 		warnings = append(warnings, backlog.warning())
 	}

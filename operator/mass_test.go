@@ -3,6 +3,7 @@ package operator_test
 import (
 	"fmt"
 	"html"
+	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -204,6 +205,10 @@ func TestPageShowsAFinalFailure(t *testing.T) {
 	require.Regexp(t, `(?s)its OnFinalFailure callback ran.*<dt>Error</dt>.*no rate for &lt;O-1&gt;.*Audit log`, page)
 	require.NotContains(t, page, "processed the event")
 	require.Regexp(t, `The event failed permanently in ship at .*: no rate for O-2`, s.get(t, "?changes=ship"))
+
+	require.Contains(t, s.get(t, "?do=forget&of=ship&id=placed/1"), "For ship, failed ")
+	err := operator.Run(t.Context(), s.Store, []string{"skip", "--yes", "ship", "placed/1"}, nil, io.Discard)
+	require.ErrorContains(t, err, "the event has failed for good")
 
 	for _, query := range []string{"", "?event=laced/2", "?event=rate+for+O-2"} {
 		page := s.get(t, query)

@@ -1,6 +1,7 @@
 package browser_test
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -27,6 +28,15 @@ func TestFirstScreenOfAPhoneShowsTheProblem(t *testing.T) {
 		"no queue for labels": func(site *operatortest.Site) { site.BlockOutbox(t, "labels") },
 		"overdue by 1 hour":   func(site *operatortest.Site) { site.Delay(t, 1, "now() - interval '1 hour'") },
 		"no rate":             func(site *operatortest.Site) { park(t, site, "no rate", parked.Stuck) },
+		"422 from the carrier": func(site *operatortest.Site) {
+			site.Exec(t, `insert into idempotency_claim select 'ship', i, now(), 'orders' from generate_series(1, 6) i;
+				insert into idempotency_change select i, '', 'ship', now(), 'OnFinalFailure', 'final-failure', '422 from the carrier' from generate_series(1, 6) i`)
+		},
+		"no column 0": func(site *operatortest.Site) {
+			for i := range 5 {
+				park(t, site, fmt.Sprint("no column ", i), parked.Retrying)
+			}
+		},
 		"out of paper": func(site *operatortest.Site) {
 			failed := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "shipping", EventID: "order/2"}, Error: "out of paper"}
 			require.NoError(t, site.Store.SaveFailure(t.Context(), failed))
@@ -44,7 +54,7 @@ func TestFirstScreenOfAPhoneShowsTheProblem(t *testing.T) {
 
 		b.open(site.URL)
 
-		require.Contains(t, b.text(), "1 problem needs attention", text)
+		require.Regexp(t, "^(1 problem needs|6 problems need) attention", b.text(), text)
 		require.LessOrEqual(t, b.bottomOf(text), float64(phoneHeight), text)
 	}
 }
@@ -71,12 +81,13 @@ func TestGeneralAdviceIsFoldedAway(t *testing.T) {
 }
 
 // newSiteWithDistractions returns a site whose overview has plenty to say, though nothing on it
-// counts as a problem: a quiet handler, a recent pause and an event that will be retried.
+// counts as a problem: a handler that goes quiet daily, a recent pause and an event that will be retried.
 func newSiteWithDistractions(t *testing.T) *operatortest.Site {
 	t.Helper()
 	site := operatortest.NewSite(t)
 	site.Exec(t, `delete from idempotency_produced_message; delete from idempotency_call;
 		insert into idempotency_claim values ('(paused) audit', 'pause@0', now() - interval '10 minutes', '');
+		insert into idempotency_claim values ('label', 'yesterday', now() - interval '27 hours', 'orders');
 		insert into idempotency_claim select 'label', at, at, 'orders'
 		from generate_series(now() - interval '5 hours', now() - interval '3 hours', '20 seconds') at`)
 	require.NoError(t, parking.Migrate(t.Context(), site.Store))
@@ -94,8 +105,10 @@ func park(t *testing.T, site *operatortest.Site, errorText string, state parked.
 	require.NoError(t, table.Park(t.Context(), event, parked.Failure{State: state, Error: errorText, Attempts: 1}, parked.Limits{}))
 }
 
-// bottomOf returns how far down the page the innermost element with the text ends.
+// bottomOf returns how far down the page the innermost element with the text ends, in the first card that has it.
 func (b *browser) bottomOf(text string) any {
 	b.t.Helper()
-	return b.eval("[...document.querySelectorAll('main *')].findLast(e => e.textContent.includes(" + quote(text) + ")).getBoundingClientRect().bottom")
+	hasText := "e => e.textContent.includes(" + quote(text) + ")"
+	card := "[...document.querySelectorAll('section')].find(" + hasText + ")"
+	return b.eval("[..." + card + ".querySelectorAll('*')].findLast(" + hasText + ").getBoundingClientRect().bottom")
 }

@@ -165,7 +165,7 @@ func TestRepairsInBrowser(t *testing.T) {
 	b.open(site.URL)
 	requireText("1 message, the oldest 1 hour ago")
 	requireText("no queue for " + hostile)
-	b.click(hostile)
+	b.click("message 1")
 	requireText("payload " + hostile)
 	b.click("Discard")
 	requireText("This can't be undone")

@@ -110,7 +110,7 @@ func TestRefreshInBrowser(t *testing.T) {
 		trouble.Store(&answer)
 		b.age()
 		b.waitText("The service can't be reached")
-		require.Contains(t, b.text(), "2 problems need attention")
+		require.Contains(t, b.text(), "3 problems need attention")
 		trouble.Store(nil)
 		requireRefresh(b.age)
 	}

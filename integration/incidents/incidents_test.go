@@ -170,7 +170,7 @@ var incidents = map[string]incident{
 		alerts: "WiringMistake", statusCannotKnow: isInTheService, log: "statement ran without the message's context",
 	},
 	"ClaimsAreNotPurged": {
-		begin: keepExpiredClaims,
+		release: unparked, begin: keepExpiredClaims,
 		alerts: "NotPurged", statusCannotKnow: isInTheOptions, log: "rows are under a legal hold",
 	},
 	"OldEventsAreReplayed": {

@@ -124,7 +124,9 @@ func keepExpiredClaims(s *shop) {
 	s.exec(`create function keep_rows() returns trigger language plpgsql as $$ begin raise 'rows are under a legal hold'; end $$;
 		create trigger keep_rows before delete on idempotency_claim for each row execute function keep_rows()`)
 	s.exec("update idempotency_claim set claimed_at = claimed_at - interval '31 days' where event_id = '" + s.sent[0].ID + "'")
-	deploy(good, 5)(s)
+	// A purge needs a later claim as proof that the broker has been delivering since.
+	s.exec("update idempotency_claim set claimed_at = claimed_at - interval '15 days' where event_id = '" + s.sent[1].ID + "'")
+	deploy(unparked, 5)(s)
 	s.requireEffects(nil, nil)
 	s.pass(2, s.allProcessed())
 
