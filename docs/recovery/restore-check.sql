@@ -21,25 +21,6 @@ create temporary table saved (subscriber_id text, event_id text, claimed_at time
 
 delete from missing m using idempotency_claim c where c.subscriber_id = m.subscriber_id and c.event_id = m.event_id;
 
--- These claims came from the backup. Step 4 imports discards with their old times, so those prove nothing.
-create temporary table restored as
-  select subscriber_id, event_id, claimed_at from saved join idempotency_claim using (subscriber_id, event_id, claimed_at)
-  where topic not like '(discarded) %';
-
--- Cleanup deletes a handler's oldest claims first, except for those with unpublished messages. So a claim has expired
--- if it's older than all that are left, and the backup had it. The hour allows for a transaction that committed late.
-with oldest as (
-  select subscriber_id, min(claimed_at) as claimed_at from restored r
-  where not exists (select from idempotency_produced_message p where p.subscriber_id = r.subscriber_id and p.event_id = r.event_id)
-  group by 1
-), expired as (
-  delete from missing m using saved s join oldest o using (subscriber_id)
-  where s.subscriber_id = m.subscriber_id and s.event_id = m.event_id
-    and s.claimed_at < o.claimed_at and s.claimed_at < (select max(claimed_at) from restored) - interval '1 hour'
-  returning 1
-)
-select count(*) as expired from expired \gset
-
 -- A database that was migrated by an earlier release may not have these tables.
 create temporary table parked (subscriber_id text, event_id text);
 create temporary table failed (like parked);
@@ -68,7 +49,6 @@ select count(*) from missing;
 select subscriber_id, count(*) from missing group by 1 order by 1;
 select 'Missing, but parked or failed (see unfinished.csv): ' || count(*) from unfinished having count(*) > 0;
 select 'Not missing, but parked as in the old database: ' || :still_parked where :still_parked > 0;
-select 'Not missing, but past the claim retention period: ' || :expired where :expired > 0;
 
 do $$ begin
   if exists (table missing except table unfinished) then

@@ -16,8 +16,7 @@ import (
 )
 
 // TestRestoreCheck gives the last step of restore.md each way in which an event can come back, or
-// fail to. The old database has processed the events a and b two hours ago, and
-// then c.
+// fail to. The old database has processed the events a, b and c.
 //
 //nolint:paralleltest // The cases share a database.
 func TestRestoreCheck(t *testing.T) {
@@ -25,7 +24,6 @@ func TestRestoreCheck(t *testing.T) {
 		oneMissing  = "1\n" + labels + "|1\n"
 		unfinished  = "Missing, but parked or failed (see unfinished.csv): 1\n"
 		stillParked = "Not missing, but parked as in the old database: "
-		expired     = "Not missing, but past the claim retention period: 1\n"
 		rewind      = "events are missing"
 		repair      = "repair them"
 	)
@@ -90,38 +88,10 @@ func TestRestoreCheck(t *testing.T) {
 			output: oneMissing + unfinished, failure: repair, missing: []string{"c"}, unfinished: []string{"c"},
 		},
 		{name: "DeadLetterIsNotExpected", before: func() { d.saveFailure("dead") }, output: "0\n"},
-		{name: "ClaimHasExpired", after: func() { d.lose("a") }, output: "0\n" + expired},
+		// A claim that has expired can't be told from one that was lost, so the runbook leaves that to the reader.
 		{
-			name:   "LaterClaimHasNotExpired",
-			after:  func() { d.lose("b") },
-			output: oneMissing, failure: rewind, missing: []string{"b"},
-		},
-		{
-			name:   "FirstEventCommittedLast",
-			after:  func() { d.lose("a", "c"); d.deliver(labels, rightLabel, "c") },
-			output: oneMissing, failure: rewind, missing: []string{"a"},
-		},
-		{
-			name: "UnpublishedMessageKeepsAnOlderClaim",
-			after: func() {
-				d.exec("insert into idempotency_produced_message values ('" + labels + "', 'a', 0, '', '{}', '')")
-				d.lose("b")
-			},
-			output: "0\n" + expired,
-		},
-		{
-			name:   "ReplayedClaimProvesNoExpiry",
-			after:  func() { d.lose("a", "b", "c"); d.deliver(labels, rightLabel, "b", "c") },
-			output: oneMissing, failure: rewind, missing: []string{"a"},
-		},
-		{
-			name:   "ImportedDiscardProvesNoExpiry",
-			before: func() { d.exec("update idempotency_claim set topic = '(discarded) orders' where event_id = 'c'") },
-			after: func() {
-				d.lose("a", "b", "c")
-				d.runBlock("restore.md#4", "restore-discards.sql")
-				d.deliver(labels, rightLabel, "b")
-			},
+			name:   "OldestClaimIsGone",
+			after:  func() { d.lose("a") },
 			output: oneMissing, failure: rewind, missing: []string{"a"},
 		},
 		{
@@ -139,10 +109,9 @@ func TestRestoreCheck(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			d.t = t
-			d.exec("delete from idempotency_claim; delete from idempotency_failure; delete from idempotency_produced_message")
+			d.exec("delete from idempotency_claim; delete from idempotency_failure")
 			d.unparkAll()
 			d.deliver(labels, rightLabel, "a", "b", "c")
-			d.exec("update idempotency_claim set claimed_at = claimed_at - interval '2 hours' where event_id <> 'c'")
 			if c.before != nil {
 				c.before()
 			}
