@@ -38,8 +38,8 @@ type recentFailures struct {
 	failedAt map[string]time.Time // keyed by event ID
 
 	// unconfirmed has the IDs of failed events that got as far as a commit. Nearly all of them are
-	// final failures, whose callbacks committed a claim, so one counts only after a lookup finds no
-	// claim. Otherwise, a steady trickle of declined orders would never appear to heal.
+	// final failures, whose callbacks committed a claim, so one counts only after a lookup has
+	// failed to find it. Otherwise, a steady trickle of declined orders would never appear to heal.
 	unconfirmed []string
 }
 
@@ -52,10 +52,10 @@ func (f *recentFailures) add(r idempotency.Result, canLookUp bool) {
 	case r.Outcome == idempotency.Refused || errors.Is(r.Err, idempotency.ErrTxEnded):
 		// A refused or partly committed event needs attention even if it has a claim.
 		f.addLocked(unhealableID)
-	case r.CommitDuration == 0 || !canLookUp:
-		f.addLocked(r.Key.EventID)
-	case len(f.unconfirmed) < maxFailures:
+	case r.CommitDuration > 0 && canLookUp && len(f.unconfirmed) < maxFailures:
 		f.unconfirmed = append(f.unconfirmed, r.Key.EventID)
+	default:
+		f.addLocked(r.Key.EventID)
 	}
 }
 
@@ -66,15 +66,15 @@ func (f *recentFailures) addLocked(eventID string) {
 	f.failedAt[eventID] = time.Now()
 }
 
-// confirm looks up the unconfirmed failures, until a lookup fails.
-func (f *recentFailures) confirm(hasClaim func(eventID string) (bool, error)) {
+// confirm looks up the unconfirmed failures, and leaves the rest for later once ctx ends.
+func (f *recentFailures) confirm(ctx context.Context, hasClaim func(eventID string) bool) {
 	f.mu.Lock()
 	eventIDs := slices.Clone(f.unconfirmed)
 	f.mu.Unlock()
 
 	for _, eventID := range eventIDs {
-		isHealed, err := hasClaim(eventID)
-		if err != nil {
+		isHealed := hasClaim(eventID)
+		if ctx.Err() != nil {
 			return
 		}
 
@@ -131,19 +131,19 @@ func (m *Metrics) removeHealedFailures(ctx context.Context) {
 	}
 
 	for handler, series := range m.allSeries {
-		hasClaim := func(eventID string) (bool, error) {
+		hasClaim := func(eventID string) bool {
 			claim, err := store.Lookup(ctx, idempotency.Key{SubscriberID: handler.subscriberID, EventID: eventID})
-			return claim != nil, err
+			return err == nil && claim != nil
 		}
 
 		for _, eventID := range series.failures.pruneAndList() {
-			if isHealed, err := hasClaim(eventID); err != nil || !isHealed {
+			if !hasClaim(eventID) {
 				// One unhealed failure makes the handler's gauge 0, so there's no need to check the
 				// others.
 				break
 			}
 			series.failures.remove(eventID)
 		}
-		series.failures.confirm(hasClaim)
+		series.failures.confirm(ctx, hasClaim)
 	}
 }

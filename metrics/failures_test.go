@@ -101,7 +101,8 @@ func TestFailureThatReachedItsCommit(t *testing.T) {
 		hidesLookup             bool
 	}{
 		"IsFinal":             {failed: 1, claimed: 1, healed: 1},
-		"IsOneOfManyFinal":    {failed: 1500, claimed: 1500, healed: 1},
+		"IsOneOfManyFinal":    {failed: 1000, claimed: 1000, healed: 1},
+		"FollowsManyFinal":    {failed: 1001, claimed: 1000},
 		"WasRejected":         {failed: 3, claimed: 2},
 		"AllWereRejected":     {failed: 1500},
 		"CannotBeToldFromOne": {failed: 1, claimed: 1, hidesLookup: true},
