@@ -3,12 +3,12 @@ package outbox
 import (
 	"errors"
 	"fmt"
-	"regexp"
-	"strings"
+	"strconv"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
@@ -77,25 +77,12 @@ func (l *failureLog) writeFailure(text string, recent recentErrors) {
 	}
 
 	if first.offset != 0 {
-		text += ", or if the message can never be sent, discard it with: " + discardCommand(name, first.offset)
+		text += ", or if the message can never be sent, discard it with: " +
+			cmdline.Format("discard-outbox", name, strconv.FormatInt(first.offset, 10))
 		fields["number"] = first.offset
 	}
 
 	l.logger.Error("idempotency: "+text, first.err, fields)
-}
-
-var plainName = regexp.MustCompile(`^\w[\w.-]*$`)
-
-// discardCommand returns a line for a POSIX shell. A schema's name can contain any character.
-func discardCommand(name string, offset int64) string {
-	argument := name
-	if !plainName.MatchString(name) {
-		argument = "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
-	}
-	if strings.HasPrefix(name, "-") {
-		argument = "-- " + argument
-	}
-	return fmt.Sprintf("idempotency discard-outbox %s %d", argument, offset)
 }
 
 func (l *failureLog) writeRecovery(after time.Duration) {

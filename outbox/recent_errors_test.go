@@ -21,14 +21,3 @@ func TestAnotherMessagesErrorIsForgotten(t *testing.T) {
 	recent.add(hung, now.Add(otherMessageMemory+time.Second))
 	require.NoError(t, recent.earlier.err)
 }
-
-func TestLoggedCommandQuotesTheSchema(t *testing.T) {
-	t.Parallel()
-	for name, want := range map[string]string{
-		"public.idempotency_outbox":  "public.idempotency_outbox",
-		"it's $a.idempotency_outbox": `'it'\''s $a.idempotency_outbox'`,
-		"-a.idempotency_outbox":      "-- '-a.idempotency_outbox'",
-	} {
-		require.Equal(t, "idempotency discard-outbox "+want+" 7", discardCommand(name, 7))
-	}
-}
