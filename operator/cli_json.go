@@ -26,6 +26,7 @@ type statusJSON struct {
 	Missing            []string                       `json:"Missing"`
 	Database           string                         `json:"Database,omitempty"`
 	FlowError          string                         `json:"FlowError,omitempty"`
+	RateError          string                         `json:"RateError,omitempty"`
 }
 
 func newStatusJSON(s *status, database string) statusJSON {
@@ -36,7 +37,7 @@ func newStatusJSON(s *status, database string) statusJSON {
 
 	return statusJSON{
 		Problems:           emptyIfNil(*s.problems()),
-		IsIncomplete:       s.isIncomplete() || s.FlowError != "",
+		IsIncomplete:       s.isIncomplete(),
 		Floods:             s.Floods,
 		FinalFailures:      s.FinalFailures,
 		UncertainCalls:     emptyIfNil(s.uncertainCalls),
@@ -52,6 +53,7 @@ func newStatusJSON(s *status, database string) statusJSON {
 		Missing:            missing,
 		Database:           database,
 		FlowError:          s.FlowError,
+		RateError:          s.RateError,
 	}
 }
 

@@ -41,12 +41,18 @@ type flood struct {
 
 	// Error is an example of the most common kind of error.
 	Error string
+
+	// IsTruncated is true if the flood may have begun before First, the oldest failure that was read.
+	IsTruncated bool `json:",omitempty"`
 }
 
 // Summary says what has happened, in one sentence.
 func (f flood) Summary() string {
 	text := fmt.Sprintf("%s failed for good in %s between %s and %s.", display.Plural(f.Events, "event"),
 		display.Line(f.SubscriberID), display.ExactTime(f.First), display.ExactTime(f.Last))
+	if f.IsTruncated {
+		text += " Earlier failures weren't counted."
+	}
 	if f.Forgotten > 0 {
 		text += " Forgotten but not yet redelivered: " + display.Count(int64(f.Forgotten)) + "."
 	}
@@ -69,17 +75,17 @@ func (f flood) Advice() advice {
 
 // Command returns the command that lists the flood's events.
 func (f flood) Command() string {
-	return display.CommandWithFlags([]string{"changes", f.SubscriberID},
-		"--final-failures", "--since", f.First.UTC().Format(time.RFC3339))
+	flags := []string{"--final-failures"}
+	if !f.IsTruncated {
+		flags = append(flags, "--since", f.First.UTC().Format(time.RFC3339))
+	}
+	return display.CommandWithFlags([]string{"changes", f.SubscriberID}, flags...)
 }
 
 // finalFailureSummary is the part of the overview that comes from the audit log.
 type finalFailureSummary struct {
 	latest []audit.Change
 	floods []flood
-
-	// isTruncated is true if a flood may have begun before the oldest failure that was read.
-	isTruncated bool
 }
 
 // summarizeFinalFailures reads the handlers' recent final failures. After an error, it returns what
@@ -114,8 +120,9 @@ func (s *finalFailureSummary) add(ctx context.Context, store Store, subscriberID
 	detector := floodDetector{store: store, subscriberID: subscriberID, knownSince: knownSince}
 	open, err := detector.findOpen(ctx, failures)
 	if len(open) > 0 {
-		s.floods = append(s.floods, newFlood(open))
-		s.isTruncated = s.isTruncated || isTruncated
+		f := newFlood(open)
+		f.IsTruncated = isTruncated
+		s.floods = append(s.floods, f)
 	}
 	return err
 }

@@ -78,7 +78,7 @@ func TestUncheckedFlowDoesNotLookHealthy(t *testing.T) {
 
 		require.Contains(t, page.Body.String(), "<h1>This page is incomplete</h1>")
 		require.NoError(t, err)
-		require.Regexp(t, "^Nothing here needs you\nCouldn't check whether events are being processed: the database took longer", out.String())
+		require.Regexp(t, "^This page is incomplete\nCouldn't check whether events are being processed: the database took longer", out.String())
 	})
 }
 

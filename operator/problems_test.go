@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/shards"
 )
@@ -46,6 +47,14 @@ func TestParkedEventsNeedAttentionIfManyFailOrTheyWaitLong(t *testing.T) {
 			failure: failed, events: 5, want: "^5 parked events",
 			change: "insert into idempotency_claim values ('(paused) billing', 'pause@0', now(), '')",
 		},
+		"ParkedOneByOne": {
+			failure: failed, events: 5, want: "^5 parked events",
+			change: "update idempotency_parked set parked_at = parked_at - id * 4 * 60e6",
+		},
+		"SharesItsErrorWithAnOldStuckOne": {
+			failure: failed, events: 2, want: "^1 thing needs you",
+			change: "update idempotency_parked set parked_at = parked_at - 600 * 60e6, state = 'stuck' where id = 1",
+		},
 		"Long": {
 			failure: failed, events: 1, want: "(?s)^1 thing needs you.*more than 30 minutes",
 			change: "update idempotency_parked set parked_at = parked_at - 31 * 60e6",
@@ -75,7 +84,7 @@ func TestFloodInHeavyTraffic(t *testing.T) {
 		insert into idempotency_change select event_id, '', 'ship', claimed_at, 'OnFinalFailure', 'final-failure', 'no rate for ' || event_id
 		from idempotency_claim where subscriber_id = 'ship' and length(event_id) < 6; analyze idempotency_claim`)
 
-	require.Regexp(t, "^At least 10,000 things need you", s.run(t, "status"))
+	require.Regexp(t, "(?s)^At least 10,000 things need you.*Earlier failures.*changes ship --final-failures\n", s.run(t, "status"))
 }
 
 func TestOutageIsReportedOnce(t *testing.T) {
@@ -105,4 +114,15 @@ func TestOutageIsReportedOnce(t *testing.T) {
 
 	require.Error(t, operator.Run(t.Context(), us.Store, []string{"status", "--json"}, nil, &asJSON))
 	require.Regexp(t, `(?s)"Kind": "database-unreachable".*"failed events: .*"calls: `, asJSON.String())
+}
+
+func TestLockedAuditLogDoesNotLookHealthy(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		var out strings.Builder
+
+		require.NoError(t, operator.Run(t.Context(), lockedStore(t, "idempotency_change"), []string{"status"}, nil, &out))
+
+		require.Regexp(t, "(?s)^At least .*Couldn't check whether many events are failing", out.String())
+	})
 }

@@ -16,9 +16,10 @@ type status struct {
 
 	Subscribers []subscriber
 
-	// FlowError says why a check on the handlers' traffic failed, such as the one for quiet handlers.
-	// It's kept out of Missing, which decides the first line and the exit code of the status command.
+	// FlowError says why the check for quiet handlers failed, and RateError does the same for unusual
+	// numbers of failures. They're kept out of Missing, which decides the status command's exit code.
 	FlowError string
+	RateError string
 
 	// IsUnreachable is true if the sections are missing because the database doesn't respond at all.
 	IsUnreachable bool
@@ -73,12 +74,12 @@ func readStatus(ctx context.Context, store Store, page int) *status {
 	s.IsUnreachable = len(r.missing) > 0 && isUnreachable(ctx, store)
 
 	// Without the claims of every shard, ordinary failures could look like a flood.
-	if s.FlowError == "" {
+	if handlers.isComplete {
 		err := withTimeout(ctx, sectionTimeout, func(ctx context.Context) error {
 			return s.loadFailureRates(ctx, store, summary)
 		})
 		if err != nil {
-			s.FlowError = err.Error()
+			s.RateError = err.Error()
 		}
 	}
 	return s
@@ -95,7 +96,6 @@ func (s *status) loadFailureRates(ctx context.Context, store Store, parkedEvents
 	final, err := summarizeFinalFailures(ctx, store, s.Subscribers)
 	s.FinalFailures = final.latest
 	s.Floods = final.floods
-	s.isTruncated = s.isTruncated || final.isTruncated
 	return err
 }
 

@@ -43,6 +43,9 @@ type handlerActivity struct {
 	subscribers []subscriber
 	pauses      []pausedHandler
 	flowError   string
+
+	// isComplete is false if the statistics of any shard are missing.
+	isComplete bool
 }
 
 // readHandlers reads each handler's statistics and chart, and checks whether its events are still
@@ -52,7 +55,7 @@ func (r *sectionReader) readHandlers(ctx context.Context) handlerActivity {
 	if statsErr != nil {
 		r.reportMissing("subscribers", statsErr)
 	}
-	handlers := handlerActivity{subscribers: subscribersIn(stats), pauses: pausesIn(stats)}
+	handlers := handlerActivity{subscribers: subscribersIn(stats), pauses: pausesIn(stats), isComplete: statsErr == nil}
 
 	flowErr := withTimeout(ctx, sectionTimeout, func(ctx context.Context) error {
 		// A shard that is down may have the newest events, so handlers would wrongly look quiet.

@@ -12,7 +12,7 @@ import (
 // the retries aren't helping. IdempotencyParkedMany and IdempotencyParkedLong use the same numbers.
 const (
 	// A handler is failing if at least minFailingEvents await a retry, and its parked events make up
-	// over a tenth of the traffic of the last failingPeriod.
+	// over a tenth of its traffic since they were parked. That's measured over at least failingPeriod.
 	minFailingEvents = 5
 	failingPeriod    = 4 * time.Minute
 
@@ -55,7 +55,7 @@ func (p parkingSummary) findBacklogs(ctx context.Context, store Store, pauses []
 		}
 
 		groups := filter(p.groups, func(group parkedGroup) bool { return group.Name == stats.Name })
-		isFailing, err := isHandlerFailing(ctx, store, stats, groups)
+		isFailing, err := isHandlerFailing(ctx, store, groups)
 		if err != nil {
 			return backlogs, err
 		}
@@ -63,8 +63,8 @@ func (p parkingSummary) findBacklogs(ctx context.Context, store Store, pauses []
 		backlog := parkedBacklog{name: stats.Name, isFailing: isFailing}
 		for _, group := range groups {
 			switch {
-			case time.Since(group.Oldest) > longParked:
-				backlog.events += int(group.Events - group.Stuck)
+			case group.retryingFor() > longParked:
+				backlog.events += int(group.Events)
 			case isFailing:
 				backlog.events += group.countFailedRetryable()
 			}
@@ -76,10 +76,15 @@ func (p parkingSummary) findBacklogs(ctx context.Context, store Store, pauses []
 	return backlogs, nil
 }
 
-func isHandlerFailing(ctx context.Context, store Store, stats parking.Stats, groups []parkedGroup) (bool, error) {
-	failed := 0
+func isHandlerFailing(ctx context.Context, store Store, groups []parkedGroup) (bool, error) {
+	var failed, behind int
+	period := failingPeriod
 	for _, group := range groups {
-		failed += group.countFailedRetryable()
+		if group.countFailedRetryable() > 0 && group.retryingFor() <= longParked {
+			failed += group.countFailedRetryable()
+			behind += int(group.Behind)
+			period = max(period, group.retryingFor())
+		}
 	}
 	if failed < minFailingEvents {
 		return false, nil
@@ -94,11 +99,20 @@ func isHandlerFailing(ctx context.Context, store Store, stats parking.Stats, gro
 	}
 
 	// In at least this much traffic, that many parked events are ordinary.
-	ordinaryTraffic := 9 * int(stats.Retrying+stats.Behind)
+	ordinaryTraffic := 9 * (failed + behind)
 
 	now := time.Now()
-	traffic, err := countClaims(ctx, store, first.SubscriberID, now.Add(-failingPeriod), now, ordinaryTraffic)
+	traffic, err := countClaims(ctx, store, first.SubscriberID, now.Add(-period), now, ordinaryTraffic)
 	return err == nil && traffic < ordinaryTraffic, err
+}
+
+// retryingFor returns how long ago the group's oldest event was parked. It's 0 if that event may be
+// stuck, in which case the group needs attention anyway.
+func (g parkedGroup) retryingFor() time.Duration {
+	if g.Stuck > 0 {
+		return 0
+	}
+	return time.Since(g.Oldest)
 }
 
 // countFailedRetryable counts the group's events that have failed and will be retried. A group

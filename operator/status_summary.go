@@ -34,8 +34,6 @@ func (s *status) PageHeadline() string {
 	}
 
 	switch {
-	case s.FlowError != "":
-		return incompleteHeadline
 	case len(s.Pauses) > 0:
 		return "Someone has paused " + display.Plural(len(s.Pauses), "handler")
 	case len(s.FinalFailures) > 0:
@@ -71,7 +69,9 @@ func (s *status) problemHeadline(describe func(count int) string) string {
 // isIncomplete reports whether there may be more problems than the overview could count.
 func (s *status) isIncomplete() bool {
 	return s.isTruncated || len(s.Missing) > 0 || len(s.Dropped) > 0 || s.hasForbiddenOutbox ||
-		slices.ContainsFunc(s.Outboxes, outbox.hasUnreadableDelayed)
+		s.FlowError != "" || s.RateError != "" ||
+		slices.ContainsFunc(s.Outboxes, outbox.hasUnreadableDelayed) ||
+		slices.ContainsFunc(s.Floods, func(f flood) bool { return f.IsTruncated })
 }
 
 func (s *status) countParked() int {
@@ -117,10 +117,14 @@ func (s *status) LastEvent() string {
 		}
 	}
 
-	if last.IsZero() {
-		return "No processed events were found."
+	text := "No processed events were found."
+	if !last.IsZero() {
+		text = "The last event was processed " + display.Ago(last) + "."
 	}
-	return "The last event was processed " + display.Ago(last) + "."
+	if s.RateError != "" {
+		text += " Couldn't check whether many events are failing: " + display.Line(s.RateError) + "."
+	}
+	return text
 }
 
 // Limitations tells the user which problems the overview can't show.

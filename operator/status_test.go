@@ -74,7 +74,7 @@ func TestRecentCallIsFoundBeforeItIsListed(t *testing.T) {
 }
 
 // lockedStore returns a store whose statements on the claims wait for a lock until their context ends.
-func lockedStore(t *testing.T) *postgres.Store {
+func lockedStore(t *testing.T, table string) *postgres.Store {
 	t.Helper()
 	s := operatortest.NewStore(t)
 	config := s.Pool.Config()
@@ -85,7 +85,7 @@ func lockedStore(t *testing.T) *postgres.Store {
 	tx, err := s.Pool.Begin(t.Context())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, tx.Rollback(context.WithoutCancel(t.Context()))) })
-	_, err = tx.Exec(t.Context(), "lock table idempotency_claim")
+	_, err = tx.Exec(t.Context(), "lock table "+table)
 	require.NoError(t, err)
 	return store
 }
@@ -98,7 +98,7 @@ func TestStatusWithLockedTable(t *testing.T) {
 		t.Parallel()
 		pgtest.Simulate(t, func(t *testing.T) {
 			w := httptest.NewRecorder()
-			operator.Handler(lockedStore(t), anybody).ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
+			operator.Handler(lockedStore(t, "idempotency_claim"), anybody).ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
 			require.Equal(t, http.StatusOK, w.Code)
 			for _, part := range []string{"At least 1 problem needs attention", "payment.capture/O-1", missing} {
 				require.Contains(t, w.Body.String(), part)
@@ -109,7 +109,7 @@ func TestStatusWithLockedTable(t *testing.T) {
 		t.Parallel()
 		pgtest.Simulate(t, func(t *testing.T) {
 			var out strings.Builder
-			err := operator.Run(t.Context(), lockedStore(t), []string{"status"}, nil, &out)
+			err := operator.Run(t.Context(), lockedStore(t, "idempotency_claim"), []string{"status"}, nil, &out)
 			require.ErrorContains(t, err, missing)
 			require.Contains(t, out.String(), "payment.capture")
 		})

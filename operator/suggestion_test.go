@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -25,13 +26,15 @@ func TestEveryCommandSuggestsTheFullSubscriberID(t *testing.T) {
 
 		for usage := range strings.Lines(usages) {
 			if strings.Contains(usage, "SUBSCRIBER") {
-				lines = append(lines, strings.TrimPrefix(usage, "  idempotency "))
+				usage = strings.TrimSpace(strings.TrimPrefix(usage, "  idempotency "))
+				required, _, _ := strings.Cut(usage, " [")
+				lines = append(lines, required, strings.NewReplacer("[", "", "]", "").Replace(usage))
 			}
 		}
 	}
 	require.Subset(t, lines, []string{"retry SUBSCRIBER ID", "resume SUBSCRIBER", "forget SUBSCRIBER --since TIME"})
 
-	for _, line := range lines {
+	for _, line := range slices.Compact(lines) {
 		out, err := s.answer(t, "no\n", strings.Fields(arguments.Replace(line))...)
 
 		require.Equal(t, 1, strings.Count(fmt.Sprint(out, err), `Did you mean "`+label+`"?`), "%s: %s%v", line, out, err)

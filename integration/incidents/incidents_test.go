@@ -157,7 +157,7 @@ var incidents = map[string]incident{
 		repair: skipHangingEvent,
 	},
 	"EventKillsTheProcess": {
-		begin: crash,
+		begin:            crash,
 		alertsCannotKnow: isNotRunning, statusCannotKnow: isInMemory, log: "the printer has no such format",
 		repair: skipCrashingEvent,
 	},

@@ -46,7 +46,8 @@ func blockedOutbox(t *testing.T, d dbtest.Driver) {
 	page, out := s.requireShown("", "2 hours ago", "large", "labels")
 	require.Contains(t, page, "1 problem needs attention")
 	require.Contains(t, out, "1 thing needs you")
-	s.requireShown("1", "not being published")
+	s.requireShown("large", "not being published")
+	s.requireShown("1", "may be waiting in an outbox")
 	// Each overview would otherwise spend two seconds watching the old messages.
 	s.Exec(t, "update idempotency_outbox set created_at = '2100-01-01 00:00:00'")
 	require.Contains(t, s.run("outbox", "idempotency_outbox"), "secret")
