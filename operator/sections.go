@@ -105,13 +105,17 @@ func (m missingSections) Reasons() []string {
 	return lines
 }
 
-// describeTogether gives the first section's error for all of them.
+// FirstError stands for all of the errors if they have one cause.
+func (m missingSections) FirstError() string {
+	return m[0].err.Error()
+}
+
 func (m missingSections) describeTogether() string {
 	var names []string
 	for _, section := range m {
 		names = append(names, section.name)
 	}
-	return strings.Join(slices.Compact(names), ", ") + ": " + m[0].err.Error()
+	return strings.Join(slices.Compact(names), ", ") + ": " + m.FirstError()
 }
 
 // rootCause returns the innermost error. Where errors are joined, as for several shards or
