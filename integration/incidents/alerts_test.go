@@ -33,6 +33,13 @@ const present = -1
 
 var idle = sums{"parked_events": 0, "parking_full": 0, "outbox_messages": 0, "oldest_waiting": 0}
 
+// and returns the sums of both, preferring those of others.
+func (s sums) and(others sums) sums {
+	all := maps.Clone(s)
+	maps.Copy(all, others)
+	return all
+}
+
 // pass waits for a scrape with the sums, because the metrics have a cache. Then it lets simulated minutes pass in that state.
 func (s *shop) pass(minutes int, want sums) {
 	s.t.Helper()
@@ -41,9 +48,7 @@ func (s *shop) pass(minutes int, want sums) {
 		return
 	}
 
-	extra := want
-	want = sums{"store_up": 1}
-	maps.Copy(want, extra)
+	want = sums{"store_up": 1}.and(want)
 	values := make(map[string]float64)
 	await.Value(s.t, want, func() sums {
 		clear(values)

@@ -79,7 +79,7 @@ func declineSomeOrders(s *shop) {
 	s.send(orders...)
 	s.awaitCount("idempotency_change", 6)
 	s.awaitCount("label", len(s.sent)-6)
-	s.pass(1, sums{`outcome="processed"`: float64(2*len(s.sent) - 6), "outbox_messages": 0})
+	s.awaitCount("history", len(s.sent))
 }
 
 func forgetMigration(s *shop) {
@@ -150,7 +150,7 @@ func failFirstAttempts(s *shop) {
 // keepReturning lets the first half-hour pass, during which the event goes back and forth.
 func keepReturning(s *shop) {
 	refuse(http.StatusTooManyRequests, 1)(s)
-	s.pass(30, sums{`outcome="returned"`: present})
+	s.pass(30, sums{`outcome="returned"`: present, "oldest_waiting": 0})
 	s.scrapes[len(s.scrapes)-1].isGradual = true
 }
 

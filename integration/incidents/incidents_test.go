@@ -69,7 +69,7 @@ var incidents = map[string]incident{
 	},
 	"ProducerReusesAnID": {
 		begin: reuseID, minutes: 2, metrics: sums{`waits_for="person"`: 2},
-		alerts: "Conflict ParkedStuck", problems: counts{"parked-stuck": 2}, log: "different",
+		alerts: "Conflict ParkedStuck", problems: counts{"parked-stuck": 2}, log: "event ID reused with different content",
 	},
 	"PaymentGetsNoResponse": {
 		begin: losePaymentResponse, minutes: 6, metrics: sums{"uncertain_calls": 1},
@@ -122,7 +122,7 @@ var incidents = map[string]incident{
 	},
 	"ConsumerCannotReachItsBroker": {
 		begin: stall(func(s *shop) { s.get("/consumers/down") }), minutes: 3 * 60,
-		alerts: "Quiet", problems: counts{"quiet": 2}, headline: wentQuiet, log: "kafka",
+		alerts: "Quiet", problems: counts{"quiet": 2}, headline: wentQuiet, log: "connection refused",
 		repair: unstall(func(s *shop) { s.get("/consumers/up") }),
 	},
 	"LockHoldsEveryMessage": {
@@ -147,7 +147,7 @@ var incidents = map[string]incident{
 	},
 	"PauseIsForgotten": {
 		release: pausable, begin: func(s *shop) { s.run("pause", labels) }, minutes: 62, metrics: sums{"paused_timestamp": present},
-		alerts: "PausedLong", problems: counts{"pause": 1}, log: "paused",
+		alerts: "PausedLong", problems: counts{"pause": 1}, log: "the handler is paused",
 	},
 
 	// Incidents that the database doesn't show.

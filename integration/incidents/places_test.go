@@ -106,7 +106,7 @@ func (in incident) run(s *shop) {
 		s.log.Await(s.t, in.log)
 	}
 	if in.minutes > 0 {
-		s.pass(in.minutes, in.metrics)
+		in.passMinutes(s)
 		s.age(in.minutes)
 	}
 
@@ -121,6 +121,19 @@ func (in incident) run(s *shop) {
 	if in.repair != nil {
 		in.repair(s)
 	}
+}
+
+// passMinutes first waits until no message is just passing through, since it would seem to be stuck for all that time.
+func (in incident) passMinutes(s *shop) {
+	want := sums{}
+	if !strings.Contains(in.alerts, "Outbox") && !s.hasNoDatabase {
+		s.awaitCount("idempotency_outbox", 0)
+		want["outbox_messages"] = 0
+	}
+	if !strings.Contains(in.alerts, "Waiting") && !s.hasNoDatabase {
+		want["oldest_waiting"] = 0
+	}
+	s.pass(in.minutes, want.and(in.metrics))
 }
 
 // checkOverview checks the three places that read the database.

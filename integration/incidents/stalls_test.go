@@ -132,7 +132,7 @@ func keepExpiredClaims(s *shop) {
 
 	s.send(traffic("later", 5)...)
 	s.requireEffects(nil, nil)
-	s.pass(6*60, s.allProcessed())
+	s.pass(6*60, s.allProcessed().and(idle))
 	s.scrapes[len(s.scrapes)-1].isGradual = true
 }
 
