@@ -56,50 +56,42 @@ groups:
   - record: subscriber:idempotency_commits:increase5m
     expr: |-
       sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_phase_seconds_count{phase="commit"}[5m])
-          - last_over_time(idempotency_phase_seconds_count{phase="commit"}[1h] offset 5m) >= 0
-        or last_over_time(idempotency_phase_seconds_count{phase="commit"}[5m])
+        last_over_time(idempotency_phase_seconds_count{phase="commit"}[5m]) unless last_over_time(idempotency_phase_seconds_count{phase="commit"}[5m] offset 5m)
+        or increase(idempotency_phase_seconds_count{phase="commit"}[5m])
       )
   - record: subscriber:idempotency_commits:increase1h
     expr: |-
       sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_phase_seconds_count{phase="commit"}[1h])
-          - last_over_time(idempotency_phase_seconds_count{phase="commit"}[1h] offset 1h) >= 0
-        or last_over_time(idempotency_phase_seconds_count{phase="commit"}[1h])
+        last_over_time(idempotency_phase_seconds_count{phase="commit"}[1h]) unless last_over_time(idempotency_phase_seconds_count{phase="commit"}[1h] offset 1h)
+        or increase(idempotency_phase_seconds_count{phase="commit"}[1h])
       )
   - record: subscriber:idempotency_final_failures:increase5m
     expr: |-
       # A final failure is a failed attempt that commits, so take the smaller of those two counts.
       clamp_min(subscriber:idempotency_commits:increase5m - sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_attempts_total{outcome="processed"}[5m])
-          - last_over_time(idempotency_attempts_total{outcome="processed"}[1h] offset 5m) >= 0
-        or last_over_time(idempotency_attempts_total{outcome="processed"}[5m])
+        last_over_time(idempotency_attempts_total{outcome="processed"}[5m]) unless last_over_time(idempotency_attempts_total{outcome="processed"}[5m] offset 5m)
+        or increase(idempotency_attempts_total{outcome="processed"}[5m])
       ), 0) < sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_attempts_total{outcome="failed"}[5m])
-          - last_over_time(idempotency_attempts_total{outcome="failed"}[1h] offset 5m) >= 0
-        or last_over_time(idempotency_attempts_total{outcome="failed"}[5m])
+        last_over_time(idempotency_attempts_total{outcome="failed"}[5m]) unless last_over_time(idempotency_attempts_total{outcome="failed"}[5m] offset 5m)
+        or increase(idempotency_attempts_total{outcome="failed"}[5m])
       )
       or sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_attempts_total{outcome="failed"}[5m])
-          - last_over_time(idempotency_attempts_total{outcome="failed"}[1h] offset 5m) >= 0
-        or last_over_time(idempotency_attempts_total{outcome="failed"}[5m])
+        last_over_time(idempotency_attempts_total{outcome="failed"}[5m]) unless last_over_time(idempotency_attempts_total{outcome="failed"}[5m] offset 5m)
+        or increase(idempotency_attempts_total{outcome="failed"}[5m])
       )
   - record: subscriber:idempotency_final_failures:increase1h
     expr: |-
       # A final failure is a failed attempt that commits, so take the smaller of those two counts.
       clamp_min(subscriber:idempotency_commits:increase1h - sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_attempts_total{outcome="processed"}[1h])
-          - last_over_time(idempotency_attempts_total{outcome="processed"}[1h] offset 1h) >= 0
-        or last_over_time(idempotency_attempts_total{outcome="processed"}[1h])
+        last_over_time(idempotency_attempts_total{outcome="processed"}[1h]) unless last_over_time(idempotency_attempts_total{outcome="processed"}[1h] offset 1h)
+        or increase(idempotency_attempts_total{outcome="processed"}[1h])
       ), 0) < sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_attempts_total{outcome="failed"}[1h])
-          - last_over_time(idempotency_attempts_total{outcome="failed"}[1h] offset 1h) >= 0
-        or last_over_time(idempotency_attempts_total{outcome="failed"}[1h])
+        last_over_time(idempotency_attempts_total{outcome="failed"}[1h]) unless last_over_time(idempotency_attempts_total{outcome="failed"}[1h] offset 1h)
+        or increase(idempotency_attempts_total{outcome="failed"}[1h])
       )
       or sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_attempts_total{outcome="failed"}[1h])
-          - last_over_time(idempotency_attempts_total{outcome="failed"}[1h] offset 1h) >= 0
-        or last_over_time(idempotency_attempts_total{outcome="failed"}[1h])
+        last_over_time(idempotency_attempts_total{outcome="failed"}[1h]) unless last_over_time(idempotency_attempts_total{outcome="failed"}[1h] offset 1h)
+        or increase(idempotency_attempts_total{outcome="failed"}[1h])
       )
   - alert: IdempotencyQuiet
     expr: |-

@@ -42,14 +42,12 @@ func recentIncrease(counter, period, labels string) string {
 	return strings.NewReplacer("$period", period, "$labels", labels).Replace(query)
 }
 
-// growthBySubscriber returns a query for how much a counter grew during the period. A counter that's
-// new or has been reset counts in full, because increase() would miss the first events after a
-// restart.
+// growthBySubscriber is like [recentIncrease], but keeps counting a new instance after it has stopped,
+// as it does when a bad release is rolled back.
 func growthBySubscriber(counter, period string) string {
 	query := counterQuery(counter, `sum by ($service, subscriber) (
-  last_over_time($counter[$period])
-    - last_over_time($counter[1h] offset $period) >= 0
-  or last_over_time($counter[$period])
+  last_over_time($counter[$period]) unless last_over_time($counter[$period] offset $period)
+  or increase($counter[$period])
 )`)
 	return strings.ReplaceAll(query, "$period", period)
 }

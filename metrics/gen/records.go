@@ -112,9 +112,16 @@ and on ($service, subscriber) (
 		query: blockedEvents + "\n- " + fewestParked(blockedEvents, recentMinutes*time.Minute),
 	},
 
+	// A counter that's new or has been reset counts in full, because increase() would miss the
+	// first event after a restart.
 	{
-		name:  finishedEvents,
-		query: growthBySubscriber(`idempotency_attempts_total{outcome=~"processed|duplicate"}`, "5m"),
+		name: finishedEvents,
+		query: counterQuery(`idempotency_attempts_total{outcome=~"processed|duplicate"}`,
+			`sum by ($service, subscriber) (
+  last_over_time($counter[5m])
+    - last_over_time($counter[1h] offset 5m) >= 0
+  or last_over_time($counter[5m])
+)`),
 	},
 
 	// Requiring only 55 of 70 minutes allows for a gap in the traffic, and for a trickle of events

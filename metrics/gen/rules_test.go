@@ -48,6 +48,7 @@ var rules = map[string]struct {
 				outcomes("old", "0+600x70 stale", "0x70 stale", "0+600x70 stale"),
 				outcomes("new", "_x70 300+300x10", "_x70 300+300x10", "_x70 600+600x10"))},
 			{"InstanceHasBeenRolledBack", "5m", outcomes("a", "0 0 stale", "0 100 stale", "0 100 stale")},
+			{"InstanceHasBeenRolledBackInPlace", "73m", outcomes("a", "0+60x70 0 0+60x5", "0x70 100 0x5", "0+60x70 100 0+60x5")},
 			{"RareEventsAllFail", "32m", outcomes("a", "0x32", "1x4 2x4 3x4 4x4 5x4 6x7", "1x4 2x4 3x4 4x4 5x4 6x7")},
 		},
 		isQuiet: []scenario{
