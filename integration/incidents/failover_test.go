@@ -172,7 +172,7 @@ func (o *failover) save() {
 	signal, start, _ := strings.Cut(o.block(restoreGuide, "standby.signal"), " && ")
 	out, err := o.shell(signal+`; chmod a+rw "$PGDATA/standby.signal"`, "", "PGDATA="+filepath.Join(o.old.Dir, "data"))
 	require.NoError(o.t, err, out)
-	options := fmt.Sprintf("%s -h %s -p %d", find(o.t, `^pg_ctl start -o '(.*)'`, start), o.old.Host, o.old.Port)
+	options := fmt.Sprintf("%s -h %s -p %d", find(o.t, `^pg_ctl start -l \S+ -o '(.*)'`, start), o.old.Host, o.old.Port)
 	require.NoError(o.t, o.old.Run("pg_ctl", "start", "-l", filepath.Join(o.old.Dir, "log"), "-o", options))
 
 	out, err = o.shell(`psql "$DATABASE_URL" -c 'begin read write'`, "", "DATABASE_URL="+o.old.URL())
