@@ -102,7 +102,7 @@ func checkSkippable(ctx context.Context, store Store, key idempotency.Key) error
 
 	reason := claimReason(record, "the handler")
 	if isFinalFailureClaim(ctx, store, record) {
-		reason = "the event has failed for good"
+		reason = "the event has failed permanently"
 	}
 	return fmt.Errorf("%w: %s, so redeliveries are already being skipped", errRefused, reason)
 }

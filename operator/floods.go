@@ -48,7 +48,7 @@ type flood struct {
 
 // Summary says what has happened, in one sentence.
 func (f flood) Summary() string {
-	text := fmt.Sprintf("%s failed for good in %s between %s and %s.", display.Plural(f.Events, "event"),
+	text := fmt.Sprintf("%s failed permanently in %s between %s and %s.", display.Plural(f.Events, "event"),
 		display.Line(f.SubscriberID), display.ExactTime(f.First), display.ExactTime(f.Last))
 	if f.IsTruncated {
 		text += " Earlier failures weren't counted."
@@ -61,15 +61,17 @@ func (f flood) Summary() string {
 
 // Advice says how to recover. It ends by introducing [flood.Command].
 func (f flood) Advice() advice {
-	lead := "If a deployment caused this, roll it back now, because these events won't be retried."
-	if f.Forgotten == f.Events {
-		lead = "Have the broker or the producer deliver these events again, because their payloads weren't kept."
-	}
+	const runbook = `To have them processed, follow "Recover from a flood of final failures" in docs/guides/failures.md. `
 
+	if f.Forgotten > 0 {
+		return advice{
+			Lead: "Have the broker or the producer deliver the forgotten events again, because their payloads weren't kept.",
+			More: runbook + "To list the events, run:",
+		}
+	}
 	return advice{
-		Lead: lead,
-		More: `To have them processed, follow "Recover from a flood of final failures" in docs/guides/failures.md. ` +
-			"If they were meant to fail, ignore this warning. It clears after a day. To list the events, run:",
+		Lead: "If a deployment caused this, roll it back now, because these events won't be retried.",
+		More: runbook + "If they were meant to fail, ignore this warning. It clears after a day. To list the events, run:",
 	}
 }
 
@@ -145,9 +147,8 @@ func (s *finalFailureSummary) addLatest(ctx context.Context, store Store, failur
 func newFlood(failures []finalFailure) flood {
 	first := failures[0]
 	f := flood{SubscriberID: first.SubscriberID, Events: len(failures), First: first.ChangedAt, Last: first.ChangedAt}
+	f.Error = withMainError(failures)[0].Position
 
-	groupSizes := make(map[string]int)
-	largestGroup := 0
 	for _, failed := range failures {
 		if failed.State == finalStateForgotten {
 			f.Forgotten++
@@ -158,15 +159,22 @@ func newFlood(failures []finalFailure) flood {
 		if failed.ChangedAt.After(f.Last) {
 			f.Last = failed.ChangedAt
 		}
-
-		group := parked.GroupOf(failed.Position)
-		groupSizes[group]++
-		if groupSizes[group] > largestGroup {
-			largestGroup = groupSizes[group]
-			f.Error = failed.Position
-		}
 	}
 	return f
+}
+
+// withMainError returns the failures that have the most common kind of error, in the same order.
+func withMainError(failures []finalFailure) []finalFailure {
+	var largest []finalFailure
+	groups := make(map[string][]finalFailure)
+	for _, failed := range failures {
+		id := parked.GroupOf(failed.Position)
+		groups[id] = append(groups[id], failed)
+		if len(groups[id]) > len(largest) {
+			largest = groups[id]
+		}
+	}
+	return largest
 }
 
 // floodDetector compares one handler's final failures with its traffic. Its methods take the
@@ -198,26 +206,43 @@ func (d floodDetector) findOpen(ctx context.Context, failures []finalFailure) ([
 	return append(stillFailed, forgotten...), err
 }
 
-// find returns the failures of every hour that had a flood. Testing only the hour and its worst five
-// minutes keeps the number of queries small.
+// find returns the failures that belong to floods. Testing only each hour and its worst five minutes
+// keeps the number of queries small.
 func (d floodDetector) find(ctx context.Context, failures []finalFailure) ([]finalFailure, error) {
 	var flooded []finalFailure
 	for len(failures) > 0 {
 		hour := withinPeriod(failures, longFloodPeriod)
-		failures = failures[len(hour):]
+		worst := worstPeriod(hour, shortFloodPeriod)
 
-		isFlood, err := d.isFlood(ctx, worstPeriod(hour, shortFloodPeriod), shortFloodPeriod)
+		isFlood, err := d.isFlood(ctx, worst, shortFloodPeriod)
 		if !isFlood && err == nil {
 			isFlood, err = d.isFlood(ctx, hour, longFloodPeriod)
 		}
 		if err != nil {
 			return flooded, err
 		}
+
 		if isFlood {
+			hour = sinceFirstError(hour, withMainError(worst)[0].Position)
 			flooded = append(flooded, hour...)
 		}
+		failures = failures[len(hour):]
 	}
 	return flooded, nil
+}
+
+// sinceFirstError leaves out the ordinary failures from before a flood's error appeared, so that the
+// flood's start points to the deployment. It keeps a minute of them, in case a second error came first.
+func sinceFirstError(failures []finalFailure, errorText string) []finalFailure {
+	group := parked.GroupOf(errorText)
+
+	var first time.Time
+	for _, failed := range failures {
+		if parked.GroupOf(failed.Position) == group {
+			first = failed.ChangedAt
+		}
+	}
+	return withinPeriod(failures, failures[0].ChangedAt.Sub(first)+time.Minute)
 }
 
 // isFlood applies the rule to the period that ends with the newest of the failures.

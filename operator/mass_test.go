@@ -208,7 +208,7 @@ func TestPageShowsAFinalFailure(t *testing.T) {
 
 	require.Contains(t, s.get(t, "?do=forget&of=ship&id=placed/1"), "For ship, failed ")
 	err := operator.Run(t.Context(), s.Store, []string{"skip", "--yes", "ship", "placed/1"}, nil, io.Discard)
-	require.ErrorContains(t, err, "the event has failed for good")
+	require.ErrorContains(t, err, "the event has failed permanently")
 
 	for _, query := range []string{"", "?event=laced/2", "?event=rate+for+O-2"} {
 		page := s.get(t, query)
@@ -217,7 +217,7 @@ func TestPageShowsAFinalFailure(t *testing.T) {
 	}
 
 	s.Exec(t, "delete from idempotency_call; delete from idempotency_produced_message")
-	require.Contains(t, s.get(t, ""), "<h1>An event failed permanently")
+	require.Contains(t, s.get(t, ""), "<h1>No problems to show")
 	s.Exec(t, "update idempotency_change set changed_at = changed_at - interval '25 hours'")
 	require.NotContains(t, s.get(t, ""), "final failures")
 }

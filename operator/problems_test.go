@@ -96,6 +96,7 @@ func TestOutageIsReportedOnce(t *testing.T) {
 		return serve(t, operator.Handler(store, nil), http.MethodGet, query)
 	}
 
+	eu.Exec(t, "delete from idempotency_claim")
 	us.Pool.Close()
 
 	page := look(us.Store, "")

@@ -3,7 +3,6 @@ package operator
 import (
 	"context"
 	"errors"
-	"slices"
 	"strings"
 	"time"
 
@@ -111,11 +110,15 @@ func (m missingSections) FirstError() string {
 }
 
 func (m missingSections) describeTogether() string {
-	var names []string
-	for _, section := range m {
-		names = append(names, section.name)
+	var others []string
+	for _, section := range m[1:] {
+		others = append(others, section.name)
 	}
-	return strings.Join(slices.Compact(names), ", ") + ": " + m.FirstError()
+
+	if len(others) == 0 {
+		return m[0].String()
+	}
+	return m[0].String() + " (also missing: " + strings.Join(others, ", ") + ")"
 }
 
 // rootCause returns the innermost error. Where errors are joined, as for several shards or

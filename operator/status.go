@@ -71,7 +71,9 @@ func readStatus(ctx context.Context, store Store, page int) *status {
 		isParkingDenied:    summary.isDenied,
 	}
 
-	s.IsUnreachable = len(r.missing) > 0 && isUnreachable(ctx, store)
+	// If any shard has responded, there's no need to wait for the others again.
+	hasResponded := handlers.isComplete || len(handlers.subscribers) > 0
+	s.IsUnreachable = !hasResponded && isUnreachable(ctx, store)
 
 	// Without the claims of every shard, ordinary failures could look like a flood.
 	if handlers.isComplete {

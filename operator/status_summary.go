@@ -36,9 +36,7 @@ func (s *status) PageHeadline() string {
 	switch {
 	case len(s.Pauses) > 0:
 		return "Someone has paused " + display.Plural(len(s.Pauses), "handler")
-	case len(s.FinalFailures) > 0:
-		return "An event failed permanently " + display.Ago(s.FinalFailures[0].ChangedAt)
-	case !s.hasFailureLog || s.isParkingDenied:
+	case len(s.FinalFailures) > 0 || !s.hasFailureLog || s.isParkingDenied:
 		return "No problems to show"
 	default:
 		return "No failed or parked events"

@@ -92,7 +92,7 @@ func lockedStore(t *testing.T, table string) *postgres.Store {
 
 func TestStatusWithLockedTable(t *testing.T) {
 	t.Parallel()
-	const missing = "failed events, unpublished messages, subscribers: the database took longer than 3s"
+	const missing = "locked table or heavy load (also missing: unpublished messages, subscribers)"
 
 	t.Run("page", func(t *testing.T) {
 		t.Parallel()

@@ -55,7 +55,7 @@ func rejectOrdersFromAbroad(s *shop) {
 }
 
 func reprocessOrdersFromAbroad(s *shop) {
-	s.requireStatus("31 events failed for good in "+labels, "422 Unprocessable Entity")
+	s.requireStatus("31 events failed permanently in "+labels, "422 Unprocessable Entity")
 	suggestion := find(s.t, `(idempotency changes .*)`, s.run("status"))
 	require.Contains(s.t, must(s.shell(suggestion, "")), "31 still failed")
 

@@ -181,7 +181,7 @@ var incidents = map[string]incident{
 	// Ordinary days.
 	"FewOrdersAreDeclined": {
 		begin: declineSomeOrders, minutes: 20, metrics: sums{`outcome="failed"`: 6},
-		isHealthy: true, headline: headline{status: nothingOpen.status, page: "An event failed permanently"},
+		isHealthy: true, headline: headline{status: nothingOpen.status, page: "No problems to show"},
 	},
 	"OneEventIsRetried": {
 		begin: refuse(http.StatusConflict, 1), minutes: 10, metrics: sums{`waits_for="retry"`: 1},

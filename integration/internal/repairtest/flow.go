@@ -158,14 +158,20 @@ func floodsAreToldFromDeclines(t *testing.T, d dbtest.Driver) {
 	s.failAt("brief", traffic(60, 1, 6*time.Second), func(i int) bool { return i >= 200 && i < 220 })
 	want := map[string]int{"final-failures rare": 6, "final-failures past": 21, "final-failures brief": 20}
 	require.Equal(t, want, s.problems())
-	s.requireShown("", "21 events failed for good in past", "--final-failures")
+	s.requireShown("", "21 events failed permanently in past", "--final-failures")
+
+	// An earlier failure with another error doesn't move the flood's start.
+	s.failAt("late", append(traffic(1, 0, 6*time.Second), 20*time.Minute), all)
+	s.Exec(t, "update idempotency_change set position = 'no such address' where subscriber_id = 'late' and event_id = '11'")
+	want["final-failures late"] = 11
+	require.Equal(t, want, s.problems())
 
 	// A forgotten event needs attention until it has run again, however few are left.
 	s.Exec(t, "update idempotency_claim set claimed_at = '"+s.timeAgo(0)+"' where subscriber_id = 'past'")
 	s.Exec(t, "delete from idempotency_claim where subscriber_id = 'past' and event_id = '7'")
 	want["final-failures past"] = 1
 	require.Equal(t, want, s.problems())
-	s.requireShown("", "deliver these events again")
+	s.requireShown("", "deliver the forgotten events again")
 }
 
 func databaseIsNamed(t *testing.T, d dbtest.Driver) {
