@@ -80,3 +80,28 @@ func testForgetFinalFailuresOnShards(t *testing.T, s Shop) {
 	s.Process(t, "bad", LowCustomer)
 	require.Contains(t, run("changes shipping --final-failures"), "0 still failed, 1 forgotten and waiting for a redelivery, 1 processed")
 }
+
+func testFloodIsComparedWithAllShards(t *testing.T, s Shop) {
+	t.Helper()
+	status := func() string {
+		var out strings.Builder
+		require.NoError(t, operator.Run(await.Unhurried(t.Context()), s.Store, []string{"status"}, nil, &out))
+		return out.String()
+	}
+	fail := func(id string) {
+		s.Process(t, id, LowCustomer)
+		key := idempotency.Key{SubscriberID: "shipping", EventID: id + "@" + LowCustomer}
+		require.NoError(t, s.SaveFailure(t.Context(), idempotency.FailedEvent{Key: key, Outcome: idempotency.Processed, Error: "422"}))
+	}
+	for _, id := range strings.Fields("a b c d") {
+		s.Process(t, id, HighCustomer)
+	}
+
+	for _, id := range strings.Fields("1 2 3 4 5 6") {
+		fail(id)
+	}
+	require.Regexp(t, "^Nothing here needs you", status())
+
+	fail("7")
+	require.Regexp(t, "^7 things need you", status())
+}

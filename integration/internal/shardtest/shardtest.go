@@ -36,6 +36,7 @@ func Run(t *testing.T, open func(t *testing.T) *sql.DB) {
 		"OperatorsFindEvents":               testOperatorsOfShards,
 		"OperatorsFindFinalFailures":        testFinalFailureOnShards,
 		"FinalFailuresAreForgotten":         testForgetFinalFailuresOnShards,
+		"FloodIsComparedWithAllShards":      testFloodIsComparedWithAllShards,
 		"SearchReachesAllShards":            testSearchOfShards,
 		"SkipIsRecorded":                    testSkipOnShards,
 		"RecoveryReachesAllShards":          testRecoveryOnShards,
