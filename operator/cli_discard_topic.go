@@ -109,7 +109,7 @@ func (d *topicDiscard) selectMessages(ctx context.Context, visit func(outboxes.M
 // selectAndSave writes the selected messages to a new file, and leaves no file if it fails. It never
 // overwrites one, which after an interrupted discard may hold the only copy of some messages.
 func (d *topicDiscard) selectAndSave(ctx context.Context) error {
-	file, err := os.OpenFile(d.savePath, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) //nolint:gosec // The user names the file.
+	file, err := os.OpenFile(d.savePath, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if errors.Is(err, os.ErrExist) {
 		return fmt.Errorf("%w: %w; --save needs the path of a file that doesn't exist yet", errRefused, err)
 	}

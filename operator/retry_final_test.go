@@ -21,10 +21,10 @@ import (
 const awkwardName = "-ship's $HOME"
 
 // parkAwkward parks an event whose payload is "Bergen".
-func (s *site) parkAwkward(t *testing.T, id string, state parked.State) {
+func (s *site) parkAwkward(t *testing.T, id string) {
 	t.Helper()
 	e := parked.Event{Name: awkwardName, SubscriberID: awkwardName, EventID: id, Key: "O-1", Message: message.NewMessage(id, []byte("Bergen"))}
-	require.NoError(t, s.table().Park(t.Context(), e, parked.Failure{State: state, Error: "no rate", Attempts: 1}, parked.Limits{}))
+	require.NoError(t, s.table().Park(t.Context(), e, parked.Failure{State: parked.Stuck, Error: "no rate", Attempts: 1}, parked.Limits{}))
 }
 
 // paste runs the command that pattern captures in text, with the arguments that a real shell makes of it.
@@ -47,7 +47,7 @@ func writePayload(t *testing.T, payload string) string {
 func TestRetriesWarnThatAFailureMayBeFinal(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	s.parkAwkward(t, "placed/1", parked.Stuck)
+	s.parkAwkward(t, "placed/1")
 	const bergen = "QmVyZ2Vu"
 
 	for _, args := range [][]string{
@@ -78,7 +78,7 @@ func TestRetriesWarnThatAFailureMayBeFinal(t *testing.T) {
 func TestPageWarnsThatAFailureMayBeFinal(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	s.parkAwkward(t, "placed/1", parked.Stuck)
+	s.parkAwkward(t, "placed/1")
 	of := "&of=" + url.QueryEscape(awkwardName)
 
 	for _, query := range []string{"", "?event=placed/1", "?group=" + parked.GroupOf("no rate") + of, "?do=correct&id=1" + of} {
@@ -95,7 +95,7 @@ func TestPageWarnsThatAFailureMayBeFinal(t *testing.T) {
 func TestStatusSuggestsARetryThatCanBePasted(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	s.parkAwkward(t, "placed/1", parked.Stuck)
+	s.parkAwkward(t, "placed/1")
 	other := parked.Event{Name: awkwardName, SubscriberID: awkwardName, EventID: "placed/2", Message: message.NewMessage("2", nil)}
 	require.NoError(t, s.table().Park(t.Context(), other, parked.Failure{State: parked.Stuck, Error: "timeout"}, parked.Limits{}))
 
@@ -107,8 +107,8 @@ func TestStatusSuggestsARetryThatCanBePasted(t *testing.T) {
 func TestSuggestedCommandsCanBePasted(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	s.parkAwkward(t, "placed/1", parked.Stuck)
-	s.parkAwkward(t, "paid/1", parked.Stuck)
+	s.parkAwkward(t, "placed/1")
+	s.parkAwkward(t, "paid/1")
 	prompt := func(args ...string) string {
 		out, _ := s.answer(t, "no\n", args...)
 		return out

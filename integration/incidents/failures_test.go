@@ -290,12 +290,9 @@ func skipHangingEvent(s *shop) {
 }
 
 // sendCulprit sends the culprit among innocent events. Only the culprit is paid, because a crash would make other payments uncertain.
-func sendCulprit(s *shop) event {
-	e := newEvent(104, "placed")
-	e.IsPaid = true
+func sendCulprit(s *shop) {
 	others := traffic("changed", 20)
-	s.send(append(without(others, paid(others)), e, newEvent(104, "packed"), newEvent(104, "shipped"))...)
-	return e
+	s.send(append(without(others, paid(others)), paidCulprit, newEvent(104, "packed"), newEvent(104, "shipped"))...)
 }
 
 func requireSkipped(s *shop, e event) {

@@ -152,7 +152,7 @@ var incidents = map[string]incident{
 
 	// Incidents that the database doesn't show.
 	"EventHangs": {
-		release: hanging, begin: func(s *shop) { sendCulprit(s) }, isSlow: true, minutes: 6, metrics: sums{"oldest_waiting": present},
+		release: hanging, begin: sendCulprit, isSlow: true, minutes: 6, metrics: sums{"oldest_waiting": present},
 		alerts: "Waiting", statusCannotKnow: isInMemory, log: "messages wait for their handler",
 		repair: skipHangingEvent,
 	},

@@ -8,7 +8,6 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
@@ -112,7 +111,7 @@ func (in incident) run(s *shop) {
 
 	if in.isHealthy {
 		s.requireAlerts(s.minutes() - start)
-		assert.Empty(s.t, append(s.log.With("in a row"), s.log.With("outbox cannot")...))
+		require.Empty(s.t, append(s.log.With("in a row"), s.log.With("outbox cannot")...))
 	} else {
 		s.requireAlerts(1, in.alertNames()...)
 	}
@@ -145,13 +144,13 @@ func (in incident) checkOverview(s *shop) {
 		return out
 	})
 	s.t.Logf("$ idempotency status\n%s", text)
-	assert.Regexp(s.t, "^"+want.status, text)
-	assertClean(s.t, text)
+	require.Regexp(s.t, "^"+want.status, text)
+	requireClean(s.t, text)
 
 	page := s.readInTime(s.overview)
-	assert.Regexp(s.t, "^"+want.page, find(s.t, `<h1>(.*)</h1>`, page))
+	require.Regexp(s.t, "^"+want.page, find(s.t, `<h1>(.*)</h1>`, page))
 	if want != incomplete {
-		assert.Equal(s.t, len(in.problems) > 0 || want == unreachable, strings.Contains(page, `class="card open"`), "the attention mark")
+		require.Equal(s.t, len(in.problems) > 0 || want == unreachable, strings.Contains(page, `class="card open"`), "the attention mark")
 	}
 
 	var err error
@@ -160,9 +159,9 @@ func (in incident) checkOverview(s *shop) {
 		return out
 	})
 	if want == unreachable {
-		assert.Error(s.t, err)
-		assert.Contains(s.t, text, in.log)
-		assert.Equal(s.t, 1, strings.Count(page, in.log), "the cause on the page")
+		require.Error(s.t, err)
+		require.Contains(s.t, text, in.log)
+		require.Equal(s.t, 1, strings.Count(page, in.log), "the cause on the page")
 		return
 	}
 
@@ -178,8 +177,8 @@ func (in incident) checkOverview(s *shop) {
 	for _, problem := range status.Problems {
 		got[problem.Kind] += problem.Count
 	}
-	assert.Equal(s.t, fmt.Sprint(in.problems), fmt.Sprint(got))
-	assert.Equal(s.t, want == incomplete, status.IsIncomplete)
+	require.Equal(s.t, fmt.Sprint(in.problems), fmt.Sprint(got))
+	require.Equal(s.t, want == incomplete, status.IsIncomplete)
 }
 
 // readInTime reads an overview until the machine is fast enough for its timeouts.
@@ -191,7 +190,7 @@ func (s *shop) readInTime(read func() string) (text string) {
 	return text
 }
 
-// assertClean checks for blemishes that any line of output can have.
-func assertClean(t assert.TestingT, text string) {
-	assert.Empty(t, regexp.MustCompile(`.*(err(or)?="?<nil>|idempotency: idempotency:).*`).FindAllString(text, -1))
+// requireClean checks for blemishes that any line of output can have.
+func requireClean(t require.TestingT, text string) {
+	require.Empty(t, regexp.MustCompile(`.*(err(or)?="?<nil>|idempotency: idempotency:).*`).FindAllString(text, -1))
 }

@@ -244,6 +244,7 @@ func (s service) writeHistory(msgs []*message.Message) error {
 	return s.insert(msgs[0].Context(), "history", ids...)
 }
 
+//nolint:contextcheck // The careless release drops the context on purpose.
 func (s service) insert(ctx context.Context, table string, ids ...string) error {
 	if s.release == broken {
 		table += "_v2"

@@ -149,14 +149,14 @@ func (s *shop) follow(process *exec.Cmd) (*logtest.Log, <-chan struct{}) {
 		<-ended
 		s.t.Log(strings.Join(log.All(), "\n"))
 		require.Empty(s.t, log.With("DATA RACE"))
-		assertClean(s.t, strings.Join(log.All(), "\n"))
+		requireClean(s.t, strings.Join(log.All(), "\n"))
 	})
 	return log, ended
 }
 
-func (s *shop) restart(signal syscall.Signal, r release, variables ...string) {
+func (s *shop) restart(signal syscall.Signal, r release) {
 	s.stop(signal)
-	s.start(r, variables...)
+	s.start(r)
 }
 
 func (s *shop) stop(signal syscall.Signal) {
@@ -267,7 +267,7 @@ func (s *shop) run(args ...string) string {
 	s.t.Helper()
 	out := s.command.Succeeds(s.t, "yes\n", args...)
 	s.t.Logf("$ idempotency %s\n%s", strings.Join(args, " "), out)
-	assertClean(s.t, out)
+	requireClean(s.t, out)
 	return out
 }
 

@@ -70,7 +70,7 @@ func (f flood) deliver(result error, eventIDs ...string) (runs int) {
 	})
 
 	// SQLite's times can't tell apart what happens within one millisecond.
-	time.Sleep(time.Millisecond)
+	time.Sleep(time.Millisecond) //nolint:forbidigo // Only the clock has to move.
 	for _, eventID := range eventIDs {
 		require.NoError(f.t, dbtest.ErrorOf(handle(message.NewMessage(eventID, nil))))
 	}
