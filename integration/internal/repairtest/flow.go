@@ -154,9 +154,9 @@ func floodsAreToldFromDeclines(t *testing.T, d dbtest.Driver) {
 
 	s.failAt("rare", traffic(50, 0, 10*time.Minute), all)
 	s.failAt("past", traffic(600, 599, 3*time.Second), all)
-	// This is far less than a tenth of its hour.
-	s.failAt("brief", traffic(60, 1, 6*time.Second), func(i int) bool { return i >= 200 && i < 220 })
-	want := map[string]int{"final-failures rare": 6, "final-failures past": 21, "final-failures brief": 20}
+	// This is far less than a tenth of its hour, and an ordinary failure has followed it.
+	s.failAt("brief", traffic(60, 1, 6*time.Second), func(i int) bool { return i == 0 || (i >= 200 && i < 220) })
+	want := map[string]int{"final-failures rare": 6, "final-failures past": 21, "final-failures brief": 21}
 	require.Equal(t, want, s.problems())
 	s.requireShown("", "21 events failed permanently in past", "--final-failures")
 
