@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sort"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -12,19 +11,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
-// A few final failures, such as declined orders, are part of a healthy service. They make a flood if
-// they exceed floodMargin plus a tenth of the handler's events within either period. The
-// IdempotencyFinalFailures alert uses the same rule.
-const (
-	// floodMargin keeps a run of bad luck in light traffic from counting as a flood.
-	floodMargin = 5
-
-	shortFloodPeriod = 5 * time.Minute
-	longFloodPeriod  = time.Hour
-
-	// floodMemory is how long a final failure stays in the overview.
-	floodMemory = 24 * time.Hour
-)
+// floodMemory is how long a final failure stays in the overview.
+const floodMemory = 24 * time.Hour
 
 // flood describes the events that one handler has failed for good in unusual numbers, and that
 // haven't been finished again since.
@@ -42,7 +30,7 @@ type flood struct {
 	// Error is an example of the most common kind of error.
 	Error string
 
-	// IsTruncated is true if the flood may have begun before First, the oldest failure that was read.
+	// IsTruncated is true if the flood may have begun before the oldest failure that was read.
 	IsTruncated bool `json:",omitempty"`
 }
 
@@ -123,7 +111,7 @@ func (s *finalFailureSummary) add(ctx context.Context, store Store, subscriberID
 	open, err := detector.findOpen(ctx, failures)
 	if len(open) > 0 {
 		f := newFlood(open)
-		f.IsTruncated = isTruncated
+		f.IsTruncated = isTruncated && f.First.Sub(knownSince) < shortFloodPeriod
 		s.floods = append(s.floods, f)
 	}
 	return err
@@ -175,108 +163,4 @@ func withMainError(failures []finalFailure) []finalFailure {
 		}
 	}
 	return largest
-}
-
-// floodDetector compares one handler's final failures with its traffic. Its methods take the
-// failures newest first.
-type floodDetector struct {
-	store        Store
-	subscriberID string
-
-	// knownSince is how far back the failures have been read, so earlier traffic mustn't count.
-	knownSince time.Time
-}
-
-// findOpen returns the events of floods that still need attention.
-func (d floodDetector) findOpen(ctx context.Context, failures []finalFailure) ([]finalFailure, error) {
-	// A state costs a lookup, so the ordinary failures of a healthy handler don't get one.
-	flooded, err := d.find(ctx, failures)
-	if err != nil {
-		return nil, err
-	}
-	if err := loadFinalStates(ctx, d.store, flooded); err != nil {
-		return nil, err
-	}
-
-	// A recovery leaves the ordinary failures from around the flood, so the rule applies again.
-	stillFailed := filter(flooded, func(f finalFailure) bool { return f.State == finalStateFailed })
-	stillFailed, err = d.find(ctx, stillFailed)
-
-	forgotten := filter(flooded, func(f finalFailure) bool { return f.State == finalStateForgotten })
-	return append(stillFailed, forgotten...), err
-}
-
-// find returns the failures that belong to floods. Testing only each hour and its worst five minutes
-// keeps the number of queries small.
-func (d floodDetector) find(ctx context.Context, failures []finalFailure) ([]finalFailure, error) {
-	var flooded []finalFailure
-	for len(failures) > 0 {
-		hour := withinPeriod(failures, longFloodPeriod)
-		worst := worstPeriod(hour, shortFloodPeriod)
-
-		isFlood, err := d.isFlood(ctx, worst, shortFloodPeriod)
-		if !isFlood && err == nil {
-			isFlood, err = d.isFlood(ctx, hour, longFloodPeriod)
-		}
-		if err != nil {
-			return flooded, err
-		}
-
-		if isFlood {
-			hour = sinceFirstError(hour, withMainError(worst)[0].Position)
-			flooded = append(flooded, hour...)
-		}
-		failures = failures[len(hour):]
-	}
-	return flooded, nil
-}
-
-// sinceFirstError leaves out the ordinary failures from before a flood's error appeared, so that the
-// flood's start points to the deployment. It keeps a minute of them, in case a second error came first.
-func sinceFirstError(failures []finalFailure, errorText string) []finalFailure {
-	group := parked.GroupOf(errorText)
-
-	var first time.Time
-	for _, failed := range failures {
-		if parked.GroupOf(failed.Position) == group {
-			first = failed.ChangedAt
-		}
-	}
-	return withinPeriod(failures, failures[0].ChangedAt.Sub(first)+time.Minute)
-}
-
-// isFlood applies the rule to the period that ends with the newest of the failures.
-func (d floodDetector) isFlood(ctx context.Context, failures []finalFailure, period time.Duration) (bool, error) {
-	// In at least this much traffic, that many failures are ordinary.
-	ordinaryTraffic := 10 * (len(failures) - floodMargin)
-	if ordinaryTraffic <= 0 {
-		return false, nil
-	}
-
-	end := failures[0].ChangedAt
-	start := end.Add(-period)
-	if start.Before(d.knownSince) {
-		start = d.knownSince
-	}
-
-	traffic, err := countClaims(ctx, d.store, d.subscriberID, start, end, ordinaryTraffic)
-	return err == nil && traffic < ordinaryTraffic, err
-}
-
-// withinPeriod returns the failures of the period that ends with the newest one.
-func withinPeriod(failures []finalFailure, period time.Duration) []finalFailure {
-	start := failures[0].ChangedAt.Add(-period)
-	count := sort.Search(len(failures), func(i int) bool { return !failures[i].ChangedAt.After(start) })
-	return failures[:count]
-}
-
-// worstPeriod returns the failures of the period that had the most.
-func worstPeriod(failures []finalFailure, period time.Duration) []finalFailure {
-	var worst []finalFailure
-	for i := range failures {
-		if candidate := withinPeriod(failures[i:], period); len(candidate) > len(worst) {
-			worst = candidate
-		}
-	}
-	return worst
 }

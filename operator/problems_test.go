@@ -85,6 +85,12 @@ func TestFloodInHeavyTraffic(t *testing.T) {
 		from idempotency_claim where subscriber_id = 'ship' and length(event_id) < 6; analyze idempotency_claim`)
 
 	require.Regexp(t, "(?s)^At least 10,000 things need you.*Earlier failures.*changes ship --final-failures\n", s.run(t, "status"))
+
+	// A flood that began well after the oldest of them is complete.
+	s.Exec(t, `update idempotency_change set changed_at = changed_at - interval '2 hours' where event_id::int > 20;
+		delete from idempotency_claim where length(event_id) > 6;
+		update idempotency_claim set claimed_at = now() + interval '1 minute' where subscriber_id = 'ship' and event_id::int > 20`)
+	require.Regexp(t, "(?s)^20 things need you.*--since", s.run(t, "status"))
 }
 
 func TestOutageIsReportedOnce(t *testing.T) {

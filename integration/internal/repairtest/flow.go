@@ -160,10 +160,17 @@ func floodsAreToldFromDeclines(t *testing.T, d dbtest.Driver) {
 	require.Equal(t, want, s.problems())
 	s.requireShown("", "21 events failed permanently in past", "--final-failures")
 
-	// An earlier failure with another error doesn't move the flood's start.
-	s.failAt("late", append(traffic(1, 0, 6*time.Second), 20*time.Minute), all)
-	s.Exec(t, "update idempotency_change set position = 'no such address' where subscriber_id = 'late' and event_id = '11'")
-	want["final-failures late"] = 11
+	// Failures with another error before and after a flood aren't part of it, unless they make one too.
+	setError := func(subscriberID, eventIDs string) {
+		s.Exec(t, "update idempotency_change set position = 'no address' where subscriber_id = '"+subscriberID+"' and event_id in ("+eventIDs+")")
+	}
+	setError("rare", "'0', '1', '2'")
+	burst := traffic(11, 10, 6*time.Second)
+	s.failAt("once", append([]time.Duration{0, 20 * time.Minute}, burst...), all)
+	setError("once", "'0', '1'")
+	s.failAt("twice", append(traffic(1, 0, 12*time.Second), burst...), all)
+	setError("twice", "'0', '1', '2', '3', '4', '5'")
+	want["final-failures once"], want["final-failures twice"] = 11, 17
 	require.Equal(t, want, s.problems())
 
 	// A forgotten event needs attention until it has run again, however few are left.
