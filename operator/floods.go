@@ -69,7 +69,7 @@ func (f flood) Command() string {
 	if !f.IsTruncated {
 		flags = append(flags, "--since", f.First.UTC().Format(time.RFC3339))
 	}
-	return display.CommandWithFlags([]string{"changes", f.SubscriberID}, flags...)
+	return display.CommandWithFlags([]string{changesName, f.SubscriberID}, flags...)
 }
 
 // finalFailureSummary is the part of the overview that comes from the audit log.
