@@ -57,6 +57,18 @@ func (d Driver) Empty(t *testing.T, size int) (db *sql.DB, schema string) {
 	return OpenDB(t, d.SQLName, source, size), schema
 }
 
+// Apart is like [Driver.Empty], for an outbox that a store has to find outside its own schema. The
+// stores of other tests find it too, so don't lock it or give it an old or overdue message.
+func (d Driver) Apart(t *testing.T) (db *sql.DB, schema string) {
+	t.Helper()
+	if d.Dialect != sqlstore.MySQL() {
+		return d.Empty(t, 1)
+	}
+
+	config, _ := createMySQLDatabase(t, d.options)
+	return OpenDB(t, d.SQLName, config.FormatDSN(), 1), config.DBName
+}
+
 // EmptySource is like [Driver.Empty], but returns a connection string.
 func (d Driver) EmptySource(t *testing.T) (source, schema string) {
 	t.Helper()

@@ -31,9 +31,34 @@ func OpenDB(t *testing.T, driver, source string, size int) *sql.DB {
 // MySQLConfig makes an empty database and returns its address, with these options of the driver.
 func MySQLConfig(t *testing.T, options string) *mysql.Config {
 	t.Helper()
+	config, admin := createMySQLDatabase(t, options)
+	t.Cleanup(func() { requireOutboxesHidden(t, admin, config.DBName) })
+	return config
+}
+
+// requireOutboxesHidden fails a test whose database has an outbox but no claims table. Every store
+// on the server lists such an outbox, so an old message in it would now and then show up as a
+// problem in another test's status.
+func requireOutboxesHidden(t *testing.T, admin *sql.DB, database string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), await.Patience)
+	defer cancel()
+
+	const query = `select count(case when table_name like 'idempotency%outbox' then 1 end),
+			count(case when table_name = 'idempotency_claim' then 1 end)
+		from information_schema.tables where table_schema = ? limit 1`
+	var outboxes, claimTables int
+	require.NoError(t, admin.QueryRowContext(ctx, query, database).Scan(&outboxes, &claimTables))
+
+	require.False(t, outboxes > 0 && claimTables == 0,
+		"other tests can see this test's outbox; call outboxtest.Hide, or use Driver.Apart if a store has to find it")
+}
+
+func createMySQLDatabase(t *testing.T, options string) (config *mysql.Config, admin *sql.DB) {
+	t.Helper()
 	config, err := mysql.ParseDSN(servers.Address(t, servers.MySQL) + "?" + options)
 	require.NoError(t, err)
-	admin := OpenDB(t, "mysql", config.FormatDSN(), 1)
+	admin = OpenDB(t, "mysql", config.FormatDSN(), 1)
 	config.DBName = "test_" + strings.ToLower(rand.Text())
 	_, err = admin.ExecContext(t.Context(), "create database "+config.DBName)
 	require.NoError(t, err)
@@ -43,7 +68,7 @@ func MySQLConfig(t *testing.T, options string) *mysql.Config {
 		_, err := admin.ExecContext(ctx, "drop database "+config.DBName)
 		require.NoError(t, err)
 	})
-	return config
+	return config, admin
 }
 
 // OpenMySQL opens a store in a new database, with these options of the driver.

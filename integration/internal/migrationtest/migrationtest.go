@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
@@ -36,6 +37,7 @@ func Run(t *testing.T, d dbtest.Driver) {
 		"NewDatabase":    testNewDatabase,
 		"Delayed":        testDelayed,
 		"Outboxes": func(t *testing.T, db *sql.DB, _ sqlstore.Dialect) {
+			outboxtest.Hide(t, db)
 			Outbox(t, db, "idempotency_outbox")
 			Outbox(t, db, "idempotency_billing_outbox", outbox.WithName("billing"))
 		},
@@ -72,6 +74,7 @@ func Outbox(t *testing.T, db *sql.DB, table string, opts ...outbox.Option) {
 
 // testDelayed uses the longest name, since SQLite's version table adds a suffix to it.
 func testDelayed(t *testing.T, db *sql.DB, d sqlstore.Dialect) {
+	outboxtest.Hide(t, db)
 	name := strings.Repeat("x", 32)
 	require.NoError(t, outbox.Migrate(t.Context(), db, outbox.WithName(name)))
 	outboxSet, err := migrations.NamedOutbox(name)

@@ -200,6 +200,7 @@ func testDelayIgnoresAFastClock(t *testing.T, db *sql.DB) {
 
 func testDelayPassesARejectedOne(t *testing.T, d dbtest.Driver) {
 	db, _ := d.Empty(t, 4)
+	Hide(t, db)
 	Open(t, db, outbox.WithDelays())
 	addLimit := "alter table idempotency_outbox add constraint small check (length(envelope) < 1000)"
 	dropLimit := "alter table idempotency_outbox drop constraint small"

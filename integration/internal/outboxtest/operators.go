@@ -89,7 +89,7 @@ func testIsListed(t *testing.T, d dbtest.Driver) {
 
 func testIsListedInAnotherSchema(t *testing.T, d dbtest.Driver) {
 	s, tenant := d.Open(t), d.Open(t)
-	_, apart := d.Empty(t, 1)
+	_, apart := d.Apart(t)
 	Publish(t, s.Pool, Open(t, s.Pool, outbox.WithSchema(apart)), "1")
 	Publish(t, tenant.Pool, Open(t, tenant.Pool), "2")
 	own, foreign := apart+"."+defaultTable, tenant.Schema+"."+defaultTable

@@ -242,7 +242,7 @@ func testStuckNamed(t *testing.T, s stuckService) {
 }
 
 func testStuckInAnotherSchema(t *testing.T, s stuckService) {
-	_, apart := s.driver.Empty(t, 1)
+	_, apart := s.driver.Apart(t)
 	s.requireSeparateFailure(t, apart+"."+defaultTable, outbox.WithSchema(apart))
 
 	// A schema with its own store keeps its errors, whatever the pool's default schema is.

@@ -147,6 +147,7 @@ func testShutdownEndsBesideALock(t *testing.T, f file) {
 func testIdlePollIsOneStatement(t *testing.T, d dbtest.Driver) {
 	d.Simulate(t, func(t *testing.T) {
 		db, _ := d.Empty(t, 1)
+		Hide(t, db)
 		statements := func() (n int) {
 			synctest.Wait()
 			require.NoError(t, db.QueryRowContext(t.Context(), "show session status like 'Questions'").Scan(new(string), &n))
@@ -166,6 +167,7 @@ func testPollsWithoutAutocommit(t *testing.T, d dbtest.Driver) {
 	d.Simulate(t, func(t *testing.T) {
 		config := dbtest.MySQLConfig(t, "")
 		db, other := dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1), dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1)
+		Hide(t, db)
 		box, broker := Open(t, other), NewBroker()
 		Forward(t, Open(t, db), broker)
 		dbtest.ExecuteAll(t, db, "set autocommit = 0")
@@ -183,6 +185,7 @@ func testPollsInAForgottenTransaction(t *testing.T, d dbtest.Driver) {
 	d.Simulate(t, func(t *testing.T) {
 		config := dbtest.MySQLConfig(t, "")
 		db, other := dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1), dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1)
+		Hide(t, db)
 		box, broker := Open(t, other), NewBroker()
 		Forward(t, Open(t, db), broker)
 		synctest.Wait()

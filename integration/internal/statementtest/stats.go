@@ -140,7 +140,7 @@ func testStatsFollowPlans(t *testing.T, d dbtest.Driver) {
 func testDelayedStats(t *testing.T, d dbtest.Driver) {
 	db := open(t, d)
 	ctx := t.Context()
-	apart, apartSchema := d.Empty(t, 1)
+	apart, apartSchema := d.Apart(t)
 	require.NoError(t, outbox.Migrate(ctx, db.admin, outbox.WithName("a")))
 	require.NoError(t, outbox.Migrate(ctx, db.admin, outbox.WithName("b"), outbox.WithDelays()))
 	require.NoError(t, outbox.Migrate(ctx, db.admin, outbox.WithName("c"), outbox.WithDelays()))

@@ -139,7 +139,7 @@ func testUsesTheDatabaseClock(t *testing.T, d dbtest.Driver) {
 func testKeepsSchemasApart(t *testing.T, d dbtest.Driver) {
 	s := setup(t, d)
 	apart := s
-	apart.Pool, apart.Schema = d.Empty(t, 1)
+	apart.Pool, apart.Schema = d.Apart(t)
 	apart.createDelayedTable(t)
 
 	// The stores of other tests can see this schema, so the message must not become overdue.

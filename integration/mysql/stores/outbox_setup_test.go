@@ -51,6 +51,7 @@ func TestMySQLOutboxWithOptions(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			config := dbtest.MySQLConfig(t, "sql_safe_updates="+strconv.Itoa(test.safeUpdates)).Clone()
+			outboxtest.Hide(t, dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1))
 			schema := outbox.WithSchema(config.DBName)
 			if !test.hasDatabase {
 				config.DBName = ""
@@ -100,6 +101,7 @@ func TestMySQLOutboxIsRestoredFromADump(t *testing.T) {
 	t.Parallel()
 	from, to := dbtest.MySQLConfig(t, ""), dbtest.MySQLConfig(t, "")
 	db := dbtest.OpenDB(t, "mysql", from.FormatDSN(), 4)
+	outboxtest.Hide(t, db) // The dump carries this over.
 	outboxtest.Publish(t, db, outboxtest.Open(t, db), "1", "é'\\")
 
 	runClient(t, "mysql", to, runClient(t, "mysqldump", from, nil))
@@ -110,7 +112,6 @@ func TestMySQLOutboxIsRestoredFromADump(t *testing.T) {
 func TestMySQLOutboxMigratesWhileInUse(t *testing.T) {
 	t.Parallel()
 	_, db, box := olderOutbox(t)
-	outboxtest.Hide(t, db)
 	dbtest.ExecuteAll(t, db, "create table parcel (n integer primary key)", "insert into parcel values (0)")
 	broker := outboxtest.NewBroker()
 	outboxtest.Forward(t, box, broker)
@@ -188,7 +189,6 @@ func TestMySQLOutboxWorksWithoutItsMigration(t *testing.T) {
 			t.Parallel()
 			config, db, older := olderOutbox(t)
 			outboxtest.Publish(t, db, older, "1")
-			outboxtest.Hide(t, db)
 			obstruct(t, config, db)
 			broker := &outboxtest.Broker{Messages: make(chan *message.Message, 1<<10)}
 
@@ -203,6 +203,7 @@ func TestMySQLOutboxWorksWithoutItsMigration(t *testing.T) {
 func TestMySQLOutboxReadsFewRowsOfALargeTable(t *testing.T) {
 	t.Parallel()
 	db := dbtest.OpenDB(t, "mysql", dbtest.MySQLConfig(t, "").FormatDSN(), 1)
+	outboxtest.Hide(t, db)
 	outboxtest.Publish(t, db, outboxtest.Open(t, db), "1")
 	doubleOutbox(t, db, 15)
 	reads := func() (sum int) {
@@ -237,6 +238,7 @@ func olderOutbox(t *testing.T) (*mysql.Config, *sql.DB, *outbox.Outbox) {
 	t.Helper()
 	config := dbtest.MySQLConfig(t, "")
 	db := dbtest.OpenDB(t, "mysql", config.FormatDSN(), 4)
+	outboxtest.Hide(t, db)
 	dbtest.ExecuteAll(t, db, `create table idempotency_outbox (id bigint auto_increment primary key, created_at datetime(6) not null,
 			envelope longblob not null, size integer as (length(envelope)) stored) row_format = dynamic`,
 		"create table idempotency_outbox_lease (id integer primary key, message_id bigint not null, held_until datetime(6) not null)",
@@ -262,7 +264,6 @@ func hasGeneratedColumn(t *testing.T, db *sql.DB) bool {
 
 func doubleOutbox(t *testing.T, db *sql.DB, times int) {
 	t.Helper()
-	outboxtest.Hide(t, db)
 	for range times {
 		dbtest.ExecuteAll(t, db, "insert into idempotency_outbox (created_at, envelope) select created_at, envelope from idempotency_outbox")
 	}

@@ -156,6 +156,7 @@ func TestMySQLOutbox(t *testing.T) {
 		t.Parallel()
 		config := dbtest.MySQLConfig(t, "")
 		db := dbtest.OpenDB(t, "mysql", config.FormatDSN(), 4)
+		outboxtest.Hide(t, db)
 		box := outboxtest.Open(t, db)
 		outboxtest.Publish(t, db, box, "1")
 		vanishing := config.Clone()
@@ -183,6 +184,7 @@ func TestMySQLOutbox(t *testing.T) {
 		dbtest.MySQL.Simulate(t, func(t *testing.T) {
 			config := dbtest.MySQLConfig(t, "")
 			db, first := dbtest.OpenDB(t, "mysql", config.FormatDSN(), 4), dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1)
+			outboxtest.Hide(t, db)
 			box, firstBox := outboxtest.Open(t, db), outboxtest.Open(t, first)
 			_, err := first.ExecContext(t.Context(), "set timestamp = 1") // which would be the time of the lease
 			require.NoError(t, err)
@@ -264,6 +266,7 @@ func TestMySQLOutbox(t *testing.T) {
 				t.Parallel()
 				config := dbtest.MySQLConfig(t, "")
 				db := dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1)
+				outboxtest.Hide(t, db)
 				box := outboxtest.Open(t, db)
 				tx, err := db.BeginTx(t.Context(), nil)
 				require.NoError(t, err)
@@ -292,6 +295,7 @@ func TestMySQLOutbox(t *testing.T) {
 		for _, options := range []string{"multiStatements=false", "multiStatements=true"} {
 			config := dbtest.MySQLConfig(t, options+"&lock_wait_timeout=1234&wait_timeout=2345")
 			db := dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1)
+			outboxtest.Hide(t, db)
 			box := outboxtest.Open(t, db)
 			_, err := db.ExecContext(t.Context(), "set completion_type = 1")
 			require.NoError(t, err)
@@ -329,6 +333,7 @@ func TestMySQLOutbox(t *testing.T) {
 	t.Run("MigratesInManyInstances", func(t *testing.T) {
 		t.Parallel()
 		db := dbtest.OpenDB(t, "mysql", dbtest.MySQLConfig(t, "").FormatDSN(), 8)
+		outboxtest.Hide(t, db)
 		errs := make(chan error, 8)
 
 		_, err := outbox.New(t.Context(), db)
@@ -349,8 +354,11 @@ func TestMySQLOutbox(t *testing.T) {
 // The table's name includes the database, so the message reaches the outbox's own table.
 func TestMySQLOutboxTakesATransactionOfAnotherDatabase(t *testing.T) {
 	t.Parallel()
-	box := outboxtest.Open(t, dbtest.OpenDB(t, "mysql", dbtest.MySQLConfig(t, "").FormatDSN(), 4))
-	other := dbtest.OpenDB(t, "mysql", dbtest.MySQLConfig(t, "").FormatDSN(), 4)
+	own, _ := dbtest.MySQL.Empty(t, 4)
+	other, _ := dbtest.MySQL.Empty(t, 4)
+	outboxtest.Hide(t, own)
+	outboxtest.Hide(t, other)
+	box := outboxtest.Open(t, own)
 	outboxtest.Open(t, other)
 
 	outboxtest.Publish(t, other, box, "1")
@@ -362,6 +370,7 @@ func TestMySQLOutboxTakesATransactionOfAnotherDatabase(t *testing.T) {
 func TestOutboxEndsAFailedTurn(t *testing.T) {
 	t.Parallel()
 	db := dbtest.OpenDB(t, "mysql", dbtest.MySQLConfig(t, "").FormatDSN(), 4)
+	outboxtest.Hide(t, db)
 	box, sick := outboxtest.Open(t, db), outboxtest.NewBroker()
 	outboxtest.Publish(t, db, box, "1")
 	ctx, stop := context.WithCancel(t.Context())

@@ -50,7 +50,9 @@ func TestMySQLThatMayLoseCommits(t *testing.T) {
 func TestMySQLOutboxLogsATransactionOfAnotherServer(t *testing.T) {
 	t.Parallel()
 	config := dbtest.MySQLConfig(t, "")
-	box := outboxtest.Open(t, dbtest.OpenDB(t, "mysql", config.FormatDSN(), 4))
+	own := dbtest.OpenDB(t, "mysql", config.FormatDSN(), 4)
+	outboxtest.Hide(t, own)
+	box := outboxtest.Open(t, own)
 	other := dbtest.OpenDB(t, "mysql", startServer(t), 4)
 	outboxtest.Open(t, other, outbox.WithSchema(config.DBName))
 	log := logtest.Default()
