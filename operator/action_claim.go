@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -46,7 +46,7 @@ func prepareForget(ctx context.Context, store Store, c *change) error {
 		return err
 	}
 
-	forgetSince := display.CommandWithFlags([]string{forgetName, c.Owner}, "--since", "TIME")
+	forgetSince := cmdline.FormatWithFlags([]string{forgetName, c.Owner}, "--since", "TIME")
 	c.Consequence = "The handler will run again the next time this event is delivered. " +
 		"Undo the handler's earlier writes first, or they'll be applied twice. " +
 		"The event will run out of order, so it may overwrite newer data; " +

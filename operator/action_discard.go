@@ -3,6 +3,7 @@ package operator
 import (
 	"context"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -83,7 +84,7 @@ func prepareDiscardKey(ctx context.Context, store Store, c *change) error {
 		return err
 	}
 
-	c.Consequence += cannotUndoText(display.Command("export", c.Parked.Name))
+	c.Consequence += cannotUndoText(cmdline.Format("export", c.Parked.Name))
 
 	return withParking(store, func(table *parking.Table) error {
 		// withParking ignores the error if the role loses access to the table. The change then goes

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -106,7 +106,7 @@ func prepareRetryAll(ctx context.Context, store Store, c *change) error {
 
 	c.Parking = &stats
 	c.Owner = stats.Name
-	c.warnOfFinalFailure(finalWarning(bulkFinalRisk(stats.Stuck), display.Command("export", stats.Name)))
+	c.warnOfFinalFailure(finalWarning(bulkFinalRisk(stats.Stuck), cmdline.Format("export", stats.Name)))
 	return nil
 }
 

@@ -3,6 +3,7 @@ package operator
 import (
 	"strconv"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
@@ -24,7 +25,7 @@ func (e *parkedEvent) FinalWarning() string {
 	}
 
 	number := strconv.FormatInt(e.ID, 10)
-	return finalWarning(risk, display.CommandWithFlags([]string{"parked", number}, "--json"))
+	return finalWarning(risk, cmdline.FormatWithFlags([]string{"parked", number}, "--json"))
 }
 
 // FinalWarning says what could be lost by retrying the group.
@@ -34,7 +35,7 @@ func (g parkedGroup) FinalWarning() string {
 
 // copyCommand returns the command that prints the group's events with their payloads.
 func (g parkedGroup) copyCommand() string {
-	return display.CommandWithFlags([]string{"group", g.Name, g.ID}, "--json")
+	return cmdline.FormatWithFlags([]string{"group", g.Name, g.ID}, "--json")
 }
 
 // bulkFinalRisk is for a retry of several events, of which the given number are stuck.

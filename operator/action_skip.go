@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -14,7 +15,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
-	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -60,7 +60,7 @@ func prepareSkip(ctx context.Context, store Store, c *change) error {
 	}
 	c.IsSkip = true
 	c.Consequence += ` To process the event later, choose Process again (or run "` +
-		display.Command(forgetName, c.Owner, c.ID) + `") and resend it.`
+		cmdline.Format(forgetName, c.Owner, c.ID) + `") and resend it.`
 
 	// An unknown event ID is no reason to refuse, since the crashing handler may be the event's
 	// only one. The query only decides on a caution, so its error is ignored.
@@ -120,7 +120,7 @@ func prepareSkipOfParked(ctx context.Context, store Store, c *change) error {
 	if len(events) > 1 {
 		return fmt.Errorf("%w: %d parked messages have this event ID, and skipping would drop them all; "+
 			`to remove just one, run "%s" with its number:%s`,
-			errRefused, len(events), display.Command(discardParkedName, c.Owner, "NUMBER"), numberedChoices(events))
+			errRefused, len(events), cmdline.Format(discardParkedName, c.Owner, "NUMBER"), numberedChoices(events))
 	}
 	if len(events) == 0 {
 		return ignoreUnsupported(err)

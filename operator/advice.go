@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -145,6 +146,6 @@ func parkingFullWarning(stats parking.Stats) advice {
 			"If this warning persists, fix and retry the parked events, or raise the limit that the log mentions. " +
 			"If one ordering key has a flood of events that nobody needs, " +
 			fmt.Sprintf(`back them up with "%s" and delete them with "%s".`,
-				display.Command("export", stats.Name), display.Command(discardKeyName, stats.Name, "ID")),
+				cmdline.Format("export", stats.Name), cmdline.Format(discardKeyName, stats.Name, "ID")),
 	}
 }

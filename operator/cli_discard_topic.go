@@ -14,6 +14,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
@@ -146,7 +147,7 @@ func discardTopicCommand(outboxName, topic, savePath string) string {
 	if savePath != "" {
 		flags = append(flags, "--save", savePath)
 	}
-	return display.CommandWithFlags([]string{discardOutboxName, outboxName}, flags...)
+	return cmdline.FormatWithFlags([]string{discardOutboxName, outboxName}, flags...)
 }
 
 // withDelay puts a delayed message's due time back into its metadata, where the outbox removed it.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
@@ -128,7 +129,7 @@ func (c *cli) executeForget(ctx context.Context, claims *claimRange) error {
 			`run "%s" with each event ID before you resume the handler. `+
 			"Forgetting an event also deletes its unpublished messages, "+
 			"so only forget events that the broker will redeliver",
-			display.Plural(result.kept, "claim"), display.Command(forgetName, claims.subscriberID, "ID"))
+			display.Plural(result.kept, "claim"), cmdline.Format(forgetName, claims.subscriberID, "ID"))
 	}
 	return nil
 }

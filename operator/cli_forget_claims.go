@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
-	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -103,7 +103,7 @@ func (r *claimRange) checkSafeToForget(ctx context.Context) (*pausedHandler, err
 	if paused == nil {
 		return nil, fmt.Errorf("%w: the handler isn't paused, so new events could be processed "+
 			"ahead of the replayed ones; run \"%s\" first, even if the service is stopped. %s.%s",
-			errRefused, display.Command(pauseName, r.subscriberID), undoNewWritesHint,
+			errRefused, cmdline.Format(pauseName, r.subscriberID), undoNewWritesHint,
 			suggestSubscriber(ctx, r.store, r.subscriberID))
 	}
 	if !paused.hasStopped() {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -52,7 +53,7 @@ func (c *cli) showKeyTokens(ctx context.Context, table *parking.Table, events []
 		}
 
 		fmt.Fprintf(c.out, "To delete event number %d and the %s waiting behind it, run: %s\n",
-			event.ID, display.Count(queue.countBehind()), display.Command(discardKeyName, event.Name, event.numberArg()))
+			event.ID, display.Count(queue.countBehind()), cmdline.Format(discardKeyName, event.Name, event.numberArg()))
 		c.printField("token", queue.token)
 	}
 	return nil

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 )
 
 // reportChange tells the user about a change that has taken effect.
@@ -38,5 +38,5 @@ func cliNotice(done *change) string {
 	if done.needsID() {
 		args = append(args, done.ID)
 	}
-	return done.undo.notice + " If you made a typo, undo it with:\n  " + display.Command(args...)
+	return done.undo.notice + " If you made a typo, undo it with:\n  " + cmdline.Format(args...)
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
@@ -21,7 +22,7 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 	}
 	for _, dropped := range l.Dropped {
 		fmt.Fprintf(p.out, "%s Then clear this warning with: %s\n",
-			dropped.State(), display.Command(dismissName, dropped.SubscriberID, dropped.EventID))
+			dropped.State(), cmdline.Format(dismissName, dropped.SubscriberID, dropped.EventID))
 	}
 
 	err := p.printTables(
@@ -37,7 +38,7 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 
 	if len(l.FinalFailures) >= perPage {
 		fmt.Fprintln(p.out, "These are the latest final failures. To see them all, run:",
-			display.CommandWithFlags([]string{changesName, l.FinalFailures[0].SubscriberID}, "--final-failures"))
+			cmdline.FormatWithFlags([]string{changesName, l.FinalFailures[0].SubscriberID}, "--final-failures"))
 	}
 	for _, box := range l.Outboxes {
 		p.printOutboxAdvice(box)
@@ -47,7 +48,7 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 	}
 	for _, stats := range firstPage(l.HandlersWithSeveralGroups()) {
 		fmt.Fprintf(p.out, "\nTo retry all parked events for %s, run: %s\n",
-			display.Line(stats.Name), display.Command(retryAllName, stats.Name))
+			display.Line(stats.Name), cmdline.Format(retryAllName, stats.Name))
 	}
 	if l.NextPage() > 0 {
 		fmt.Fprintf(p.out, "\nOnly the first %d entries in each list are shown. %s\n", perPage, truncationHint)

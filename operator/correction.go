@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
@@ -71,9 +72,9 @@ func (c *correction) validate(maxBytes int) error {
 func (c *correction) exactCommand() string {
 	// Standard input can't hold both the payload and the confirmation.
 	if c.args[len(c.args)-1] == stdinPath {
-		return display.CommandWithFlags(c.args, "--exact", "--yes")
+		return cmdline.FormatWithFlags(c.args, "--exact", "--yes")
 	}
-	return display.CommandWithFlags(c.args, "--exact")
+	return cmdline.FormatWithFlags(c.args, "--exact")
 }
 
 // checkStillJSON refuses an edit that introduces a syntax error into a JSON payload.

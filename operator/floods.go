@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -69,7 +70,7 @@ func (f flood) Command() string {
 	if !f.IsTruncated {
 		flags = append(flags, "--since", f.First.UTC().Format(time.RFC3339))
 	}
-	return display.CommandWithFlags([]string{changesName, f.SubscriberID}, flags...)
+	return cmdline.FormatWithFlags([]string{changesName, f.SubscriberID}, flags...)
 }
 
 // finalFailureSummary is the part of the overview that comes from the audit log.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -84,7 +85,7 @@ func (m outboxMessage) ID() string {
 
 // CopyCommand returns the command line that prints the whole message.
 func (m outboxMessage) CopyCommand() string {
-	return display.CommandWithFlags([]string{"outbox", m.Outbox, strconv.FormatInt(m.Number, 10)}, "--json")
+	return cmdline.FormatWithFlags([]string{"outbox", m.Outbox, strconv.FormatInt(m.Number, 10)}, "--json")
 }
 
 type outboxList struct {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
@@ -166,5 +167,5 @@ func (o outbox) Advice() *outboxAdvice {
 }
 
 func (o outbox) discardCommand() string {
-	return display.Command(discardOutboxName, o.Name, strconv.FormatInt(o.Failure.Number, 10))
+	return cmdline.Format(discardOutboxName, o.Name, strconv.FormatInt(o.Failure.Number, 10))
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -31,7 +32,7 @@ type parkedBacklog struct {
 }
 
 func (b parkedBacklog) warning() advice {
-	retry := "Once you've fixed the cause, run: " + display.Command(retryAllName, b.name)
+	retry := "Once you've fixed the cause, run: " + cmdline.Format(retryAllName, b.name)
 	if b.isFailing {
 		return advice{
 			Lead: "Many events are failing in " + display.Line(b.name) + ". If a deployment caused this, roll it back.",

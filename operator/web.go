@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"sync/atomic"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
@@ -101,7 +102,7 @@ func (ui *webUI) route(r *http.Request, visitor visitor) view {
 
 	if actionName == correctName {
 		query := r.URL.Query()
-		command := display.Command(correctName, query.Get(paramOwner), query.Get(paramID), filePlaceholder)
+		command := cmdline.Format(correctName, query.Get(paramOwner), query.Get(paramID), filePlaceholder)
 
 		if !visitor.MayCorrect {
 			return messageView(http.StatusForbidden, "Correcting events is turned off in this web UI.",

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
@@ -92,7 +93,7 @@ func newCorrectionForm(c *correction) (*correctionForm, error) {
 
 	if !isPlainText || len(c.before) > maxFormPayloadBytes {
 		return nil, fmt.Errorf("%w: the web UI can only edit plain-text payloads of up to %d MiB; "+
-			`use "%s" instead`, errRefused, maxFormPayloadBytes/mebibyte, display.Command(c.args...))
+			`use "%s" instead`, errRefused, maxFormPayloadBytes/mebibyte, cmdline.Format(c.args...))
 	}
 	return &correctionForm{correction: c}, nil
 }

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -73,7 +74,7 @@ func parsePage(files assets, formatPayload func(limit int, payload []byte) strin
 
 		// Explanations that the CLI prints too.
 		"auditSentence":    auditSentence,
-		"command":          display.Command,
+		"command":          cmdline.Format,
 		"conflict":         parkedConflictAdvice,
 		"finalConsequence": func() string { return finalConsequence },
 		"omittedErrors":    omittedErrors,

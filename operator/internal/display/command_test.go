@@ -6,18 +6,20 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 )
 
 func TestCommandQuotesOnlyWhatItMust(t *testing.T) {
 	t.Parallel()
 
-	require.Equal(t, "idempotency retry shipping.label placed/O-1", Command("retry", "shipping.label", "placed/O-1"))
-	require.Equal(t, "idempotency event '/shop O-1'", Command("event", "/shop O-1"))
-	require.Equal(t, "idempotency retry -- label --yes", Command("retry", "label", "--yes"))
+	require.Equal(t, "idempotency retry shipping.label placed/O-1", cmdline.Format("retry", "shipping.label", "placed/O-1"))
+	require.Equal(t, "idempotency event '/shop O-1'", cmdline.Format("event", "/shop O-1"))
+	require.Equal(t, "idempotency retry -- label --yes", cmdline.Format("retry", "label", "--yes"))
 
 	require.Equal(t, "idempotency discard-outbox main --topic 'a b'",
-		CommandWithFlags([]string{"discard-outbox", "main"}, "--topic", "a b"))
-	require.Equal(t, "idempotency event --exact -- -1", CommandWithFlags([]string{"event", "-1"}, "--exact"))
+		cmdline.FormatWithFlags([]string{"discard-outbox", "main"}, "--topic", "a b"))
+	require.Equal(t, "idempotency event --exact -- -1", cmdline.FormatWithFlags([]string{"event", "-1"}, "--exact"))
 }
 
 func TestShellPassesCommandArgumentsUnchanged(t *testing.T) {
@@ -28,7 +30,7 @@ func TestShellPassesCommandArgumentsUnchanged(t *testing.T) {
 		"a|b&c>d", "{a,b}", "=a", "100%s", "żółw📦", `a\u000a`, "a\r", "a\t1", "a\nb", "\x1b[2J", "a\u202e1", "a\u00a0",
 		"a\xff", "\t'$HOME' `a` %s ! \\n \"", "-1", "-v\t",
 	}
-	line := Command(append([]string{"event"}, ids...)...)
+	line := cmdline.Format(append([]string{"event"}, ids...)...)
 
 	require.Equal(t, escape(line), line, "the line must be safe to print")
 	for _, shell := range []string{"sh", "bash"} {
@@ -39,7 +41,7 @@ func TestShellPassesCommandArgumentsUnchanged(t *testing.T) {
 func TestCommandKeepsFinalLineBreak(t *testing.T) {
 	t.Parallel()
 
-	line := Command("resume", "it's\r\n")
+	line := cmdline.Format("resume", "it's\r\n")
 
 	require.Equal(t, escape(line), line, "the line must be safe to print")
 	require.Equal(t, []string{"resume", "it's\r\n"}, paste(t, "bash", line))
@@ -48,7 +50,7 @@ func TestCommandKeepsFinalLineBreak(t *testing.T) {
 func TestCommandPassesIDWithNULAsDisplayed(t *testing.T) {
 	t.Parallel()
 
-	args := paste(t, "sh", Command("event", "a\x00b"))
+	args := paste(t, "sh", cmdline.Format("event", "a\x00b"))
 
 	require.Equal(t, "a\x00b", Unescape(args[1]))
 }
