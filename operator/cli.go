@@ -120,7 +120,7 @@ func (c *cli) dispatchChange(ctx context.Context, command string, args []string)
 
 	// An empty --since still selects runForgetSince, which refuses it as an invalid time. Anywhere
 	// else, only a nonempty value is refused.
-	if command == forgetName && c.flags.hasSince && len(args) == 1 {
+	if c.flags.forgetsSince(command, args) {
 		if c.flags.finalFailures {
 			return c.runForgetFinalFailures(ctx, req.Owner)
 		}

@@ -122,10 +122,14 @@ func (f cliFlags) checkToken(act action) error {
 	return nil
 }
 
+// forgetsSince reports whether the command line is forget SUBSCRIBER --since TIME.
+func (f cliFlags) forgetsSince(command string, args []string) bool {
+	return command == forgetName && f.hasSince && len(args) == 1
+}
+
 // checkFinalFailures refuses a --final-failures flag that the command would ignore.
 func (f cliFlags) checkFinalFailures(command string, args []string) error {
-	forgetsSince := command == forgetName && f.hasSince && len(args) == 1
-	if !f.finalFailures || command == changesName || forgetsSince {
+	if !f.finalFailures || command == changesName || f.forgetsSince(command, args) {
 		return nil
 	}
 	return fmt.Errorf("%w: --final-failures only works with changes SUBSCRIBER and forget SUBSCRIBER --since TIME",
