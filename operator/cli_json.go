@@ -36,7 +36,7 @@ func newStatusJSON(s *status, database string) statusJSON {
 	}
 
 	return statusJSON{
-		Problems:           emptyIfNil(*s.problems()),
+		Problems:           emptyIfNil(s.problems()),
 		IsIncomplete:       s.isIncomplete(),
 		Floods:             s.Floods,
 		FinalFailures:      s.FinalFailures,

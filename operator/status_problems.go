@@ -48,9 +48,9 @@ func (l *problemList) add(kind problemKind, name string, count int) {
 	*l = append(*l, problem{Kind: kind, Name: name, Count: count})
 }
 
-func (l *problemList) total() int {
+func (l problemList) total() int {
 	total := 0
-	for _, p := range *l {
+	for _, p := range l {
 		total += p.Count
 	}
 	return total
@@ -58,8 +58,8 @@ func (l *problemList) total() int {
 
 // problems lists the things that won't resolve on their own. Both headlines and status --json come
 // from this list, so that they can't disagree.
-func (s *status) problems() *problemList {
-	list := &problemList{}
+func (s *status) problems() problemList {
+	var list problemList
 	if s.IsUnreachable {
 		list.add(problemDatabase, "", 1)
 	}
@@ -80,7 +80,7 @@ func (s *status) problems() *problemList {
 		list.add(problemOutbox, box.Name, 1)
 	}
 
-	s.addParkingProblems(list)
+	s.addParkingProblems(&list)
 
 	for _, paused := range s.Pauses {
 		if paused.isBeingIgnored() || paused.isLong() {

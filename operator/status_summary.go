@@ -25,7 +25,7 @@ func (s *status) PageHeadline() string {
 	}
 
 	quiet := s.Quiet()
-	hasOtherProblems := slices.ContainsFunc(*s.problems(), func(p problem) bool { return p.Kind != problemQuiet })
+	hasOtherProblems := slices.ContainsFunc(s.problems(), func(p problem) bool { return p.Kind != problemQuiet })
 	if len(quiet) > 0 && !hasOtherProblems && !s.isIncomplete() {
 		return display.Plural(len(quiet), "handler") + " went quiet"
 	}
