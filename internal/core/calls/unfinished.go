@@ -4,7 +4,6 @@ import (
 	"sync"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
@@ -12,7 +11,7 @@ import (
 // key would make a few more calls on every redelivery. The zero value is ready to use.
 type unfinishedEvents struct {
 	mu     sync.Mutex // guards events
-	events map[event.Key]unfinishedEvent
+	events event.Memory[unfinishedEvent]
 }
 
 type unfinishedEvent struct {
@@ -28,13 +27,8 @@ func (u *unfinishedEvents) join(key event.Key, acked <-chan struct{}, isParkedRe
 	u.mu.Lock()
 	defer u.mu.Unlock()
 
-	// Starting over when the map is full keeps its memory bounded.
-	if u.events == nil || len(u.events) >= limits.MaxRedelivered {
-		u.events = make(map[event.Key]unfinishedEvent)
-	}
-
 	s := u.events[key].nextSeries(isParkedRetry)
-	u.events[key] = unfinishedEvent{series: s, acked: acked}
+	u.events.Put(key, unfinishedEvent{series: s, acked: acked})
 	return s
 }
 

@@ -16,7 +16,7 @@ import (
 // safe for concurrent use.
 type Redeliveries struct {
 	mu     sync.Mutex // guards events
-	events map[event.Key]redelivery
+	events event.Memory[redelivery]
 }
 
 // redelivery describes an unbroken series of failed deliveries of one event.
@@ -45,10 +45,6 @@ func (r *Redeliveries) RecordFailure(key event.Key, msg *message.Message) (times
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	// Starting over when the map is full keeps its memory bounded.
-	if r.events == nil || len(r.events) >= limits.MaxRedelivered {
-		r.events = make(map[event.Key]redelivery)
-	}
 	entry := r.events[key]
 
 	// An outer Retry can make the same delivery fail more than once.
@@ -69,7 +65,7 @@ func (r *Redeliveries) RecordFailure(key event.Key, msg *message.Message) (times
 	entry.isStuck = time.Since(entry.since) > limits.NoProgress
 	entry.acked = msg.Acked()
 	entry.nacked = msg.Nacked()
-	r.events[key] = entry
+	r.events.Put(key, entry)
 
 	return entry.times, entry.isStuck && !wasStuck
 }

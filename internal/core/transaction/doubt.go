@@ -74,7 +74,7 @@ func (d *Doubt) HalfDoneErr() error {
 // broker's ack deadline. The zero value is ready to use, and it's safe for concurrent use.
 type Doubts struct {
 	mu     sync.Mutex // guards events
-	events map[event.Key]doubtfulEvent
+	events event.Memory[doubtfulEvent]
 }
 
 type doubtfulEvent struct {
@@ -88,11 +88,7 @@ func (d *Doubts) Add(key event.Key, doubt *Doubt, acked <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	// Starting over when the map is full keeps its memory bounded.
-	if d.events == nil || len(d.events) >= limits.MaxRedelivered {
-		d.events = make(map[event.Key]doubtfulEvent)
-	}
-	d.events[key] = doubtfulEvent{doubt: doubt, acked: acked}
+	d.events.Put(key, doubtfulEvent{doubt: doubt, acked: acked})
 }
 
 // Find returns the doubt about an event, or nil if there is none.

@@ -4,7 +4,6 @@ import (
 	"sync"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
 // Ended is called when an attempt's transaction ends. It reports a retry that commits without
@@ -33,17 +32,14 @@ func (l *Listener) Ended(info event.Info, writes event.Writes, isCommitted bool)
 // eventSet is a set of events that bounds its memory by starting over when it's full.
 type eventSet struct {
 	mu     sync.Mutex // guards events
-	events map[event.Key]bool
+	events event.Memory[bool]
 }
 
 func (s *eventSet) add(key event.Key) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if s.events == nil || len(s.events) >= limits.MaxRedelivered {
-		s.events = make(map[event.Key]bool)
-	}
-	s.events[key] = true
+	s.events.Put(key, true)
 }
 
 // remove deletes an event, and reports whether it was in the set.
