@@ -209,10 +209,34 @@ func (t *crashTest) testRepeatability() *finding {
 	}
 
 	t.ignored.learnColumns(t.baseline.tables, second.tables)
-	t.ignored.learnPayloadFields(t.baseline, second)
+	t.learnPayloadFields(t.baseline, second)
 
 	if diffs := t.ignored.diffTables(t.baseline.tables, second.tables); len(diffs) > 0 {
 		return &finding{problem: problem, diffs: diffs, cause: t.explainDiffs(second, diffs)}
 	}
 	return nil
+}
+
+// checkInMemoryCounter looks for a column that's filled from a counter variable in the service.
+// Such a column would otherwise be ignored like any generated ID, although two instances of the
+// service would hand out the same numbers. second is a repeat of the baseline with [advancedIDs].
+func (t *crashTest) checkInMemoryCounter(second *run) *finding {
+	step := t.ignored.findCounterStep(t.baseline.tables, second.tables)
+	if step == nil {
+		return nil
+	}
+
+	// A third run tells a counter from random numbers, which don't grow evenly.
+	third := t.play(scenario{})
+	next := t.ignored.findCounterStep(second.tables, third.tables)
+	if next == nil || next.to-step.to != step.to-step.from {
+		return nil
+	}
+
+	return &finding{
+		problem: fmt.Sprintf("%s was %d, %d and then %d in three runs, but the database didn't generate those values",
+			step.column, step.from, step.to, next.to),
+		cause: "the column is probably filled from an in-memory counter, " +
+			"so two instances of the service would hand out the same numbers; use a database sequence",
+	}
 }

@@ -42,7 +42,7 @@ func (b *batchTest) confirmOrdered(want, got *run) []difference {
 			return tableDiffs
 		}
 
-		payloadDiffs = b.ignored.diffPayloads(want, got)
+		payloadDiffs = b.diffPayloads(want, got)
 		if len(payloadDiffs) == 0 {
 			return nil
 		}
@@ -88,7 +88,7 @@ func (b *batchTest) confirmUnordered(want, got *run) (diffs []difference, needsO
 func (b *batchTest) replayAndLearn(earlier *run) *run {
 	again := b.playPair(oneByOne, scenario{ids: advancedIDs})
 	b.ignored.learnColumns(earlier.tables, again.tables)
-	b.ignored.learnPayloadFields(earlier, again)
+	b.learnPayloadFields(earlier, again)
 	return again
 }
 
@@ -97,7 +97,7 @@ func (b *batchTest) sameOutcome(want, got *run) bool {
 }
 
 func (b *batchTest) diffOutcomes(want, got *run) []difference {
-	return append(b.ignored.diffTables(want.tables, got.tables), b.ignored.diffPayloads(want, got)...)
+	return append(b.ignored.diffTables(want.tables, got.tables), b.diffPayloads(want, got)...)
 }
 
 // explainBatch returns the likely cause and the fix for a batch with the wrong outcome.
@@ -113,7 +113,7 @@ func (b *batchTest) explainBatch(got *run, diffs []difference) string {
 	eventsShareRows := b.pair.isCopy || b.kind == orderedBatches
 	if eventsShareRows {
 		for _, stmt := range got.statements {
-			if stmt.inHandler && joinedUpdateSQL.MatchString(stmt.text) && stmt.mentionsAnyTable(diffs) {
+			if stmt.inHandler && joinedUpdateSQL.MatchString(stmt.text) && mentionsAnyTable(stmt.text, diffs) {
 				cause := fmt.Sprintf("the statement %q updates each row only once, even if two events match it; %s",
 					stmt.summary(), fix)
 				return cause + ifIntended

@@ -134,11 +134,11 @@ func (t *crashTest) compareEffects(r *run) *finding {
 // comparePayloads compares the run's published messages with the baseline's. Before it reports a
 // difference, it repeats both runs to rule out fields that change by themselves.
 func (t *crashTest) comparePayloads(r *run) *finding {
-	diffs := t.ignored.diffPayloads(t.baseline, r)
+	diffs := t.diffPayloads(t.baseline, r)
 	for i := 0; i < confirmationRuns && len(diffs) > 0; i++ {
-		t.ignored.learnPayloadFields(t.baseline, t.play(scenario{}))
-		t.ignored.learnPayloadFields(r, t.play(r.scenario))
-		diffs = t.ignored.diffPayloads(t.baseline, r)
+		t.learnPayloadFields(t.baseline, t.play(scenario{}))
+		t.learnPayloadFields(r, t.play(r.scenario))
+		diffs = t.diffPayloads(t.baseline, r)
 	}
 	if len(diffs) == 0 {
 		return nil

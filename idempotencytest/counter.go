@@ -1,7 +1,6 @@
 package idempotencytest
 
 import (
-	"fmt"
 	"slices"
 	"strconv"
 	"time"
@@ -18,34 +17,10 @@ type counterStep struct {
 	to     int64
 }
 
-// checkInMemoryCounter looks for a column that's filled from a counter variable in the service.
-// Such a column would otherwise be ignored like any generated ID, although two instances of the
-// service would hand out the same numbers. second is a repeat of the baseline with [advancedIDs].
-func (t *crashTest) checkInMemoryCounter(second *run) *finding {
-	step := t.findCounterStep(t.baseline.tables, second.tables)
-	if step == nil {
-		return nil
-	}
-
-	// A third run tells a counter from random numbers, which don't grow evenly.
-	third := t.play(scenario{})
-	next := t.findCounterStep(second.tables, third.tables)
-	if next == nil || next.to-step.to != step.to-step.from {
-		return nil
-	}
-
-	return &finding{
-		problem: fmt.Sprintf("%s was %d, %d and then %d in three runs, but the database didn't generate those values",
-			step.column, step.from, step.to, next.to),
-		cause: "the column is probably filled from an in-memory counter, " +
-			"so two instances of the service would hand out the same numbers; use a database sequence",
-	}
-}
-
 // findCounterStep returns the first column that grew like a counter, or nil if none did.
-func (t *crashTest) findCounterStep(before, after snapshot) *counterStep {
+func (ignored ignoreList) findCounterStep(before, after snapshot) *counterStep {
 	for name, column := range changedColumns(before, after) {
-		if t.ignored.coversColumn(name, column) {
+		if ignored.coversColumn(name, column) {
 			continue
 		}
 		index := slices.Index(before[name].columns, column)

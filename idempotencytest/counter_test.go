@@ -13,7 +13,7 @@ func TestCounterValuesAreComparedAsNumbers(t *testing.T) {
 		before := snapshot{"invoice": {columns: []string{"number"}, rows: "7\n8\n" + otherRows}}
 		after := snapshot{"invoice": {columns: []string{"number"}, rows: "9\n10\n" + otherRows}}
 
-		step := new(crashTest).findCounterStep(before, after)
+		step := ignoreList{}.findCounterStep(before, after)
 
 		require.NotNil(t, step)
 		require.EqualValues(t, 8, step.from)

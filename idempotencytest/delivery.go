@@ -70,7 +70,7 @@ func (s *Service) deliver(event *message.Message) reply {
 // may publish them while the next handler's transaction is open, and they mustn't be reported as
 // published before their commit.
 func (s *Service) rememberOutbox() {
-	waiting := s.test.readTables().outboxMessages()
+	waiting := outboxMessages(s.test.readTables())
 	s.run.seenInOutbox = append(s.run.seenInOutbox, waiting...)
 }
 

@@ -158,3 +158,10 @@ func (d difference) writeRows(b *strings.Builder, sign string, rows []string) {
 		fmt.Fprintf(b, "\n      %s %s: %d more rows", sign, d.name, omitted)
 	}
 }
+
+// mentionsAnyTable reports whether a statement's text names one of the tables that differ.
+func mentionsAnyTable(text string, diffs []difference) bool {
+	return slices.ContainsFunc(diffs, func(diff difference) bool {
+		return strings.Contains(text, withoutSchema(diff.name))
+	})
+}

@@ -149,7 +149,7 @@ func (t *crashTest) explainDiffs(r *run, diffs []difference) string {
 	}
 
 	for _, stmt := range slices.Concat(t.baseline.statements, r.statements) {
-		if stmt.writesOutsideEventTx() && stmt.mentionsAnyTable(diffs) {
+		if stmt.writesOutsideEventTx() && mentionsAnyTable(stmt.text, diffs) {
 			return t.explainUnprotectedWrite(stmt)
 		}
 	}

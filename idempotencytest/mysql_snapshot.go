@@ -94,7 +94,7 @@ func (m *mysql) restore(ids idMode) error {
 func (m *mysql) killSessions() error {
 	const listSessions = "select id from information_schema.processlist where db = database() and id <> connection_id()"
 
-	ticker := time.NewTicker(pollInterval)
+	ticker := time.NewTicker(2 * time.Millisecond)
 	defer ticker.Stop()
 	deadline := time.After(killTimeout)
 

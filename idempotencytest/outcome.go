@@ -8,6 +8,14 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
+// Races and batches add these pseudo-tables to a snapshot, so that other results are compared and
+// printed just like rows.
+const (
+	publishedPseudoTable = "(published)"
+	effectsPseudoTable   = "(effects)"
+	nullsPseudoTable     = "(null)"
+)
+
 // run records the outcome of playing one [scenario]. It covers everything from the first delivery
 // to the last, so it spans several instances of the service if one crashes.
 //
@@ -99,7 +107,7 @@ func (r *run) countOutboxAsPublished() {
 }
 
 func (r *run) countOutboxAsPublishedLocked() {
-	r.published = append(r.published, r.tables.outboxMessages()...)
+	r.published = append(r.published, outboxMessages(r.tables)...)
 }
 
 // resetForBatchTest forgets the handler calls for the events that precede the pair.
@@ -126,7 +134,8 @@ func (r *run) finishWithOutput(tables snapshot) {
 
 	r.tables = tables
 	r.countOutboxAsPublishedLocked()
-	r.tables.addOutput(r.published, r.effects)
+	r.tables[publishedPseudoTable] = singleColumnTable("topic", topicsOf(r.published))
+	r.tables[effectsPseudoTable] = singleColumnTable("effect", r.effects)
 }
 
 // faultTargets returns the statements at which a later run can inject a fault.

@@ -68,22 +68,22 @@ func (f payloadFields) add(path string, value any) {
 
 // diffPayloads compares the payload fields that aren't ignored. It looks only at the paths in want,
 // because the others may have random names.
-func (ignored ignoreList) diffPayloads(want, got *run) []difference {
+func (t *crashTest) diffPayloads(want, got *run) []difference {
 	wantFields := payloadFieldsOf(want)
 	gotFields := payloadFieldsOf(got)
 
 	var diffs []difference
 	for _, path := range slices.Sorted(maps.Keys(wantFields)) {
-		if !ignored[path] && !slices.Equal(wantFields[path], gotFields[path]) {
+		if !t.ignored[path] && !slices.Equal(wantFields[path], gotFields[path]) {
 			diffs = append(diffs, difference{name: path, missing: wantFields[path], extra: gotFields[path]})
 		}
 	}
 	return diffs
 }
 
-// learnPayloadFields adds the payload fields that differ between two runs of the same scenario.
-func (ignored ignoreList) learnPayloadFields(a, b *run) {
-	for _, diff := range ignored.diffPayloads(a, b) {
-		ignored[diff.name] = true
+// learnPayloadFields ignores the payload fields that differ between two runs of the same scenario.
+func (t *crashTest) learnPayloadFields(a, b *run) {
+	for _, diff := range t.diffPayloads(a, b) {
+		t.ignored[diff.name] = true
 	}
 }

@@ -3,7 +3,6 @@ package idempotencytest
 import (
 	"encoding/json"
 	"slices"
-	"strings"
 )
 
 // publishedMessage is a message that the service has published or stored in an outbox.
@@ -25,39 +24,22 @@ type outboxEnvelope struct {
 
 // outboxMessages returns the messages that are waiting in outboxes, including delayed ones. They
 // count as published, because the forwarder may lag behind or not run in the test at all.
-func (s snapshot) outboxMessages() []publishedMessage {
+func outboxMessages(tables snapshot) []publishedMessage {
 	var messages []publishedMessage
-	for name, t := range s {
-		if !holdsOutboxMessages(name) {
+	for _, value := range tables.outboxEnvelopes() {
+		var envelope outboxEnvelope
+		if err := json.Unmarshal([]byte(value), &envelope); err != nil {
+			// A row that isn't an envelope has no topic or payload to compare.
 			continue
 		}
 
-		for _, value := range t.sortedValues(envelopeColumn(t)) {
-			var envelope outboxEnvelope
-			if err := json.Unmarshal([]byte(decodeValue(value)), &envelope); err != nil {
-				// A row that isn't an envelope has no topic or payload to compare.
-				continue
-			}
-
-			messages = append(messages, publishedMessage{
-				topic:   envelope.Topic,
-				uuid:    envelope.UUID,
-				payload: string(envelope.Payload),
-			})
-		}
+		messages = append(messages, publishedMessage{
+			topic:   envelope.Topic,
+			uuid:    envelope.UUID,
+			payload: string(envelope.Payload),
+		})
 	}
 	return messages
-}
-
-func holdsOutboxMessages(tableName string) bool {
-	outboxName := strings.TrimSuffix(tableName, "_delayed")
-	return isLibraryTable(tableName) && strings.HasSuffix(outboxName, "outbox")
-}
-
-// envelopeColumn returns the index of the column that holds an outbox's messages. It's named
-// "payload" in a PostgreSQL outbox's main table and "envelope" elsewhere.
-func envelopeColumn(outbox table) int {
-	return slices.IndexFunc(outbox.columns, func(name string) bool { return name == "payload" || name == "envelope" })
 }
 
 // topicsOf returns the topic of each distinct message, sorted.

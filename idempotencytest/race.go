@@ -116,7 +116,7 @@ func hasRoomForRace(statements []statement) bool {
 	const statementAndCommit = 2
 
 	if len(statements) == statementAndCommit {
-		return readingSQL.MatchString(statements[0].text)
+		return statements[0].mayRead()
 	}
 	return len(statements) > statementAndCommit
 }

@@ -11,14 +11,6 @@ import (
 // snapshot holds a database's committed rows, by table name.
 type snapshot map[string]table
 
-// Races and batches add these pseudo-tables to a snapshot, so that other results are compared and
-// printed just like rows.
-const (
-	publishedPseudoTable = "(published)"
-	effectsPseudoTable   = "(effects)"
-	nullsPseudoTable     = "(null)"
-)
-
 func (s snapshot) claimCount() int {
 	count := 0
 	for name, t := range s {
@@ -47,10 +39,30 @@ func (s snapshot) parkedErrors() []string {
 	return errs
 }
 
-// addOutput adds the pseudo-tables for the topics of published messages and for effects.
-func (s snapshot) addOutput(published []publishedMessage, effects []string) {
-	s[publishedPseudoTable] = singleColumnTable("topic", topicsOf(published))
-	s[effectsPseudoTable] = singleColumnTable("effect", effects)
+// outboxEnvelopes returns the stored form of each message in an outbox, including delayed ones.
+func (s snapshot) outboxEnvelopes() []string {
+	var envelopes []string
+	for name, t := range s {
+		if !holdsOutboxMessages(name) {
+			continue
+		}
+
+		for _, value := range t.sortedValues(envelopeColumn(t)) {
+			envelopes = append(envelopes, decodeValue(value))
+		}
+	}
+	return envelopes
+}
+
+func holdsOutboxMessages(tableName string) bool {
+	outboxName := strings.TrimSuffix(tableName, "_delayed")
+	return isLibraryTable(tableName) && strings.HasSuffix(outboxName, "outbox")
+}
+
+// envelopeColumn returns the index of the column that holds an outbox's messages. It's named
+// "payload" in a PostgreSQL outbox's main table and "envelope" elsewhere.
+func envelopeColumn(outbox table) int {
+	return slices.IndexFunc(outbox.columns, func(name string) bool { return name == "payload" || name == "envelope" })
 }
 
 func withoutSchema(tableName string) string {

@@ -2,7 +2,6 @@ package idempotencytest
 
 import (
 	"regexp"
-	"slices"
 	"strings"
 )
 
@@ -81,7 +80,7 @@ func (s statement) accessesServiceData() bool {
 	// The library sends nothing of its own accord while a handler has the transaction, so table
 	// names don't matter here. A read or write may still follow a SET or hide inside a DO block.
 	if s.inHandler && s.inEventTx {
-		return !isControl || readingSQL.MatchString(s.text) || writingSQL.MatchString(s.text)
+		return !isControl || s.mayRead() || writingSQL.MatchString(s.text)
 	}
 	return !isControl && !librarySQL.MatchString(s.text)
 }
@@ -102,6 +101,11 @@ func (s statement) isFaultTarget() bool {
 	return s.position != (position{})
 }
 
+// mayRead reports whether the statement may read rows, even if it's a write.
+func (s statement) mayRead() bool {
+	return readingSQL.MatchString(s.text)
+}
+
 func (s statement) isCommit() bool {
 	return commitSQL.MatchString(s.text)
 }
@@ -109,12 +113,6 @@ func (s statement) isCommit() bool {
 // failedByItself reports whether the statement failed without an injected fault.
 func (s statement) failedByItself() bool {
 	return s.errorText != "" && s.fault == faultNone
-}
-
-func (s statement) mentionsAnyTable(diffs []difference) bool {
-	return slices.ContainsFunc(diffs, func(diff difference) bool {
-		return strings.Contains(s.text, withoutSchema(diff.name))
-	})
 }
 
 // summary returns a short form of the statement for findings and logs.

@@ -4,8 +4,6 @@ import (
 	"time"
 )
 
-const pollInterval = 2 * time.Millisecond
-
 // waitForNextSecond sleeps until a timestamp in whole seconds is sure to differ from one taken at
 // since.
 func waitForNextSecond(since time.Time) {
@@ -15,7 +13,7 @@ func waitForNextSecond(since time.Time) {
 
 // waitUntil polls condition, and reports whether it became true within the timeout.
 func waitUntil(timeout time.Duration, condition func() bool) bool {
-	ticker := time.NewTicker(pollInterval)
+	ticker := time.NewTicker(2 * time.Millisecond)
 	defer ticker.Stop()
 	deadline := time.After(timeout)
 
