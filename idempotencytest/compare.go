@@ -3,6 +3,7 @@ package idempotencytest
 import (
 	"fmt"
 	"slices"
+	"time"
 )
 
 // confirmationRuns is how many more times a difference between payloads must show up before it's
@@ -149,4 +150,11 @@ func (t *crashTest) comparePayloads(r *run) *finding {
 		diffs:   diffs,
 		cause:   t.explainDiffs(r, nil),
 	}
+}
+
+// waitForNextSecond sleeps until a timestamp in whole seconds is sure to differ from one taken at
+// since.
+func waitForNextSecond(since time.Time) {
+	const justOverASecond = 1100 * time.Millisecond
+	time.Sleep(time.Until(since.Add(justOverASecond))) //nolint:forbidigo // The clock itself must advance.
 }

@@ -80,26 +80,6 @@ type observations struct {
 	gaveUp chan struct{}
 }
 
-func newObservations() *observations {
-	return &observations{
-		effectKeys:         make(map[string]bool),
-		handledAloneByKind: make(map[batchKind][]idempotency.Key),
-		finalFailures:      make(map[string]string),
-		gaveUp:             make(chan struct{}),
-	}
-}
-
-// recordHandledAloneLocked records a handler call outside a batch, unless it's a retry.
-func (o *observations) recordHandledAloneLocked(key idempotency.Key, kind batchKind) (isFirstCall bool) {
-	if slices.Contains(o.handledAlone, key) {
-		return false
-	}
-
-	o.handledAlone = append(o.handledAlone, key)
-	o.handledAloneByKind[kind] = append(o.handledAloneByKind[kind], key)
-	return true
-}
-
 // handlerReturned records a handler's result, and gives up on the run if the handler keeps failing.
 func (o *observations) handlerReturned(err error, failure sqlFailure) {
 	o.mu.Lock()

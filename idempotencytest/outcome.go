@@ -71,7 +71,14 @@ type rollback struct {
 }
 
 func newRun() *run {
-	return &run{observations: newObservations()}
+	return &run{
+		observations: &observations{
+			effectKeys:         make(map[string]bool),
+			handledAloneByKind: make(map[batchKind][]idempotency.Key),
+			finalFailures:      make(map[string]string),
+			gaveUp:             make(chan struct{}),
+		},
+	}
 }
 
 // handlerStarted records that a handler is about to process msg outside a batch, and reports
@@ -87,8 +94,14 @@ func (r *run) handlerStarted(msg *message.Message) (isShutdownDue bool) {
 		r.hasUnprotectedHandler = true
 	}
 
-	isFirstCall := r.recordHandledAloneLocked(key, kind)
-	return isFirstCall && len(r.handledAlone) == r.scenario.shutdownAt
+	isRetry := slices.Contains(r.handledAlone, key)
+	if isRetry {
+		return false
+	}
+
+	r.handledAlone = append(r.handledAlone, key)
+	r.handledAloneByKind[kind] = append(r.handledAloneByKind[kind], key)
+	return len(r.handledAlone) == r.scenario.shutdownAt
 }
 
 func (r *run) batchKindUnderTest() batchKind {
@@ -103,10 +116,6 @@ func (r *run) countOutboxAsPublished() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	r.countOutboxAsPublishedLocked()
-}
-
-func (r *run) countOutboxAsPublishedLocked() {
 	r.published = append(r.published, outboxMessages(r.tables)...)
 }
 
@@ -133,7 +142,7 @@ func (r *run) finishWithOutput(tables snapshot) {
 	defer r.mu.Unlock()
 
 	r.tables = tables
-	r.countOutboxAsPublishedLocked()
+	r.published = append(r.published, outboxMessages(r.tables)...)
 	r.tables[publishedPseudoTable] = singleColumnTable("topic", topicsOf(r.published))
 	r.tables[effectsPseudoTable] = singleColumnTable("effect", r.effects)
 }

@@ -47,7 +47,10 @@ func (r *pgRelay) run(backend *pgproto3.Backend) {
 
 func (r *pgRelay) forwardRequests(backend *pgproto3.Backend) {
 	var request []byte
-	queries := newPGQueryTracker()
+	queries := &pgQueryTracker{
+		sqlByStatement: make(map[string]string),
+		sqlByPortal:    make(map[string]string),
+	}
 
 	for {
 		msg, err := backend.Receive()
@@ -167,13 +170,6 @@ type pgQueryTracker struct {
 	sqlByStatement map[string]string
 	sqlByPortal    map[string]string
 	executed       []string
-}
-
-func newPGQueryTracker() *pgQueryTracker {
-	return &pgQueryTracker{
-		sqlByStatement: make(map[string]string),
-		sqlByPortal:    make(map[string]string),
-	}
 }
 
 func (t *pgQueryTracker) track(msg pgproto3.FrontendMessage) {

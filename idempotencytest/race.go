@@ -66,7 +66,7 @@ func (t *crashTest) testRaceWithCopy(index int) *finding {
 		if f := race.testInterleavings(statements, serial); f != nil {
 			return f
 		}
-		if serial.hasReachedAllHandlers {
+		if serial.duplicateID == "" {
 			hasReachedAllHandlers = true
 		}
 	}

@@ -33,10 +33,6 @@ type serialResult struct {
 	// isSecondHandled is true if at least one handler ran for the second event.
 	isSecondHandled bool
 
-	// hasReachedAllHandlers is true if every handler that ran for the first event also ran for the
-	// second.
-	hasReachedAllHandlers bool
-
 	// duplicateID is the first event's ID if one of its handlers didn't run for the second event,
 	// which suggests that the handler saw the same ID twice.
 	duplicateID string
@@ -65,15 +61,13 @@ func (r raceTest) playSerially(ids idMode) serialResult {
 	secondReply := s.deliver(r.pair.second)
 	duration := time.Since(startedAt)
 	secondKeys := s.run.handledKeys()[len(earlierKeys)+len(firstKeys):]
-	duplicateID := findDuplicateID(firstKeys, secondKeys)
 
 	result := serialResult{
-		run:                   s.run,
-		hasAckedBoth:          secondReply == acked,
-		isSecondHandled:       len(secondKeys) > 0,
-		hasReachedAllHandlers: duplicateID == "",
-		duplicateID:           duplicateID,
-		duration:              duration,
+		run:             s.run,
+		hasAckedBoth:    secondReply == acked,
+		isSecondHandled: len(secondKeys) > 0,
+		duplicateID:     findDuplicateID(firstKeys, secondKeys),
+		duration:        duration,
 	}
 	if result.hasAckedBoth {
 		result.tables = r.finishRun(s)

@@ -53,7 +53,15 @@ func Run(tb testing.TB, server string, start func(s *Service) *message.Router, e
 		tb.Fatal("idempotencytest: Run needs at least one event")
 	}
 
-	t := newCrashTest(tb, start, events)
+	t := &crashTest{
+		TB:            tb,
+		start:         start,
+		events:        events,
+		raceTopics:    make(map[*message.Message]string),
+		ignored:       make(ignoreList),
+		ignoredByUser: make(ignoreList),
+		quietPeriod:   longQuietPeriod,
+	}
 
 	db, err := openDatabase(tb, server)
 	t.requireNoError(err)
@@ -113,20 +121,6 @@ type crashTest struct {
 
 	// hasLateWork is true once a handler's context has been used after the handler returned.
 	hasLateWork atomic.Bool
-}
-
-func newCrashTest(tb testing.TB, start func(s *Service) *message.Router, events []*message.Message) *crashTest {
-	tb.Helper()
-
-	return &crashTest{
-		TB:            tb,
-		start:         start,
-		events:        events,
-		raceTopics:    make(map[*message.Message]string),
-		ignored:       make(ignoreList),
-		ignoredByUser: make(ignoreList),
-		quietPeriod:   longQuietPeriod,
-	}
 }
 
 // findBug returns the finding that the test should report.

@@ -33,7 +33,7 @@ func (t *crashTest) play(sc scenario) *run {
 	r.history = []snapshot{t.initialTables}
 
 	sup := &supervisor{test: t, run: r, service: t.startService(r)}
-	defer sup.stop()
+	defer func() { sup.service.stop() }() // A crash replaces the instance.
 
 	// Only the first instance gets the fault, so that its replacement can finish the event.
 	firstRecorder := sup.service.recorder
@@ -142,7 +142,18 @@ func (s *supervisor) sessionLeaks() []string {
 	return append(leaks, s.service.recorder.changedSettings()...)
 }
 
-// stop stops the current instance, which may have replaced the first one.
-func (s *supervisor) stop() {
-	s.service.stop()
+// waitUntil polls condition, and reports whether it became true within the timeout.
+func waitUntil(timeout time.Duration, condition func() bool) bool {
+	ticker := time.NewTicker(2 * time.Millisecond)
+	defer ticker.Stop()
+	deadline := time.After(timeout)
+
+	for !condition() {
+		select {
+		case <-ticker.C:
+		case <-deadline:
+			return false
+		}
+	}
+	return true
 }
