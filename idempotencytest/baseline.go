@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/scratch"
 )
 
 // testBaseline delivers the events without any failure, and keeps the run as the baseline. If the
@@ -32,7 +35,7 @@ func (t *crashTest) testBaseline(raceEvents []*message.Message) *finding {
 	t.logLeftOutHandlers()
 	t.logUnprocessedEvents()
 
-	if !slices.ContainsFunc(t.baseline.statements, statement.writesOutsideEventTx) {
+	if !slices.ContainsFunc(t.baseline.statements, proxy.Statement.WritesOutsideEventTx) {
 		t.quietPeriod = shortQuietPeriod
 	}
 	return nil
@@ -47,7 +50,7 @@ func (t *crashTest) checkBaselineProcessed() *finding {
 	)
 
 	r := t.baseline
-	hasNoClaim := r.tables.claimCount() == t.initialTables.claimCount()
+	hasNoClaim := r.tables.ClaimCount() == t.initialTables.ClaimCount()
 
 	switch {
 	case r.reply == noSubscriber:
@@ -60,7 +63,7 @@ func (t *crashTest) checkBaselineProcessed() *finding {
 	case r.reply != acked:
 		return &finding{problem: neverProcessed, cause: t.explainFailedBaseline()}
 
-	case hasNoClaim && len(r.tables.parkedErrors()) > 0:
+	case hasNoClaim && len(r.tables.ParkedErrors()) > 0:
 		return &finding{problem: "the event was parked instead of processed", cause: t.explainFailedBaseline()}
 
 	case len(r.leftOutHandlers) > 0 && !r.hasHandlerReturned():
@@ -94,18 +97,18 @@ func (t *crashTest) checkBaselineWork() *finding {
 	r := t.baseline
 
 	for _, stmt := range r.statements {
-		if stmt.inHandler && stmt.endedEventTx {
+		if stmt.InHandler && stmt.EndedEventTx {
 			return &finding{
 				problem: "the handler committed or rolled back the event's transaction itself",
 				cause: fmt.Sprintf("the handler ran %q; instead, return nil to commit or an error to roll back",
-					stmt.summary()),
+					stmt.Summary()),
 			}
 		}
 	}
 
 	// Even a change to ignored data shows that the handler did something.
-	var ignoreNothing ignoreList
-	if len(r.published) == 0 && len(r.effects) == 0 && ignoreNothing.sameTables(t.initialTables, r.tables) {
+	var ignoreNothing scratch.IgnoreList
+	if len(r.published) == 0 && len(r.effects) == 0 && ignoreNothing.SameTables(t.initialTables, r.tables) {
 		return &finding{
 			problem: "there's nothing to test, because no rows changed, no messages were published " +
 				"and no effects were recorded",
@@ -129,7 +132,7 @@ func (t *crashTest) checkBaselineMessages() *finding {
 	r := t.baseline
 
 	// A delayed message doesn't reach the broker until it's due, so only its INSERT gives it away.
-	if slices.ContainsFunc(r.statements, statement.delaysOutsideEventTx) {
+	if slices.ContainsFunc(r.statements, proxy.Statement.DelaysOutsideEventTx) {
 		return &finding{
 			problem: "a delayed message was stored outside the event's transaction",
 			cause: "a rollback won't remove the message, so a retry will store a duplicate; " +
@@ -184,7 +187,7 @@ func (t *crashTest) logUnprocessedEvents() {
 func (t *crashTest) testRepeatability() *finding {
 	const problem = "the same events gave a different result on a second run with no simulated failures" + diffLegend
 
-	second := t.play(scenario{ids: advancedIDs})
+	second := t.play(scenario{ids: scratch.AdvancedIDs})
 	if f := t.checkInMemoryCounter(second); f != nil {
 		return f
 	}
@@ -192,10 +195,10 @@ func (t *crashTest) testRepeatability() *finding {
 	// If the second run skipped a write altogether, the column mustn't be mistaken for a random one
 	// and ignored.
 	hasFewerStatements := len(second.faultTargets()) < len(t.baseline.faultTargets())
-	for _, diff := range t.ignored.diffTables(t.baseline.tables, second.tables) {
-		isUntouched := second.tables[diff.name].rows == t.initialTables[diff.name].rows
+	for _, diff := range t.ignored.DiffTables(t.baseline.tables, second.tables) {
+		isUntouched := second.tables[diff.Name].Rows == t.initialTables[diff.Name].Rows
 		if isUntouched && hasFewerStatements {
-			diffs := []difference{diff}
+			diffs := []scratch.Difference{diff}
 			return &finding{
 				problem: problem,
 				diffs:   diffs,
@@ -208,10 +211,10 @@ func (t *crashTest) testRepeatability() *finding {
 		}
 	}
 
-	t.ignored.learnColumns(t.baseline.tables, second.tables)
+	t.ignored.LearnColumns(t.baseline.tables, second.tables)
 	t.learnPayloadFields(t.baseline, second)
 
-	if diffs := t.ignored.diffTables(t.baseline.tables, second.tables); len(diffs) > 0 {
+	if diffs := t.ignored.DiffTables(t.baseline.tables, second.tables); len(diffs) > 0 {
 		return &finding{problem: problem, diffs: diffs, cause: t.explainDiffs(second, diffs)}
 	}
 	return nil
@@ -219,23 +222,24 @@ func (t *crashTest) testRepeatability() *finding {
 
 // checkInMemoryCounter looks for a column that's filled from a counter variable in the service.
 // Such a column would otherwise be ignored like any generated ID, although two instances of the
-// service would hand out the same numbers. second is a repeat of the baseline with [advancedIDs].
+// service would hand out the same numbers. second is a repeat of the baseline with
+// [scratch.AdvancedIDs].
 func (t *crashTest) checkInMemoryCounter(second *run) *finding {
-	step := t.ignored.findCounterStep(t.baseline.tables, second.tables)
+	step := t.ignored.FindCounterStep(t.baseline.tables, second.tables)
 	if step == nil {
 		return nil
 	}
 
 	// A third run tells a counter from random numbers, which don't grow evenly.
 	third := t.play(scenario{})
-	next := t.ignored.findCounterStep(second.tables, third.tables)
-	if next == nil || next.to-step.to != step.to-step.from {
+	next := t.ignored.FindCounterStep(second.tables, third.tables)
+	if next == nil || next.To-step.To != step.To-step.From {
 		return nil
 	}
 
 	return &finding{
 		problem: fmt.Sprintf("%s was %d, %d and then %d in three runs, but the database didn't generate those values",
-			step.column, step.from, step.to, next.to),
+			step.Column, step.From, step.To, next.To),
 		cause: "the column is probably filled from an in-memory counter, " +
 			"so two instances of the service would hand out the same numbers; use a database sequence",
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 	"github.com/watermill-idempotency/idempotency/internal/core/batch"
 )
 
@@ -186,8 +187,8 @@ func (b *batchTest) replaceSkippedCopy(skipped *run) *run {
 // hasCommittedBoth reports whether a run without a batch committed both events. An ack doesn't
 // prove that, because parked events are acked too.
 func (b *batchTest) hasCommittedBoth(r *run) bool {
-	claimsBefore := b.baseline.history[b.pair.index].claimCount()
-	return r.reply == acked && r.tables.claimCount() >= claimsBefore+len(r.handledAlone)
+	claimsBefore := b.baseline.history[b.pair.index].ClaimCount()
+	return r.reply == acked && r.tables.ClaimCount() >= claimsBefore+len(r.handledAlone)
 }
 
 // hasOneHandlerSeenBoth reports whether a run without a batch gave both events to the same handler.
@@ -259,7 +260,7 @@ func explainFailedBatch(got *run) string {
 // logIfReordered points out an unordered batch that passed only because it matches the opposite
 // order. [Service.Handle] treats every batch handler as unordered, so this could hide a bug.
 func (b *batchTest) logIfReordered(want, got *run) {
-	if b.kind != unorderedBatches || b.pair.isCopy || b.ignored.sameTables(want.tables, got.tables) {
+	if b.kind != unorderedBatches || b.pair.isCopy || b.ignored.SameTables(want.tables, got.tables) {
 		return
 	}
 
@@ -275,7 +276,7 @@ func (b *batchTest) testOrderIsStable(want *run) *finding {
 	}
 
 	opposite := b.reversed().playPair(oneByOne, scenario{})
-	isOrderIrrelevant := b.hasCommittedBoth(opposite) && b.ignored.sameTables(want.tables, opposite.tables)
+	isOrderIrrelevant := b.hasCommittedBoth(opposite) && b.ignored.SameTables(want.tables, opposite.tables)
 	if isOrderIrrelevant {
 		return nil
 	}
@@ -304,9 +305,9 @@ func (b *batchTest) testOrderIsStable(want *run) *finding {
 // testCrashes repeats the batch with a crash after each of its statements.
 func (b *batchTest) testCrashes(want, got *run) *finding {
 	for _, stmt := range got.faultTargets() {
-		withCrash := b.playPair(inBatch, scenario{fault: fault{kind: faultCrash, at: stmt.position}})
-		if !withCrash.wasInjected(faultCrash) {
-			b.logNotTried(fmt.Sprintf("a crash after the statement %q in %s", stmt.summary(), b.description()),
+		withCrash := b.playPair(inBatch, scenario{fault: proxy.Fault{Kind: proxy.FaultCrash, At: stmt.Position}})
+		if !withCrash.wasInjected(proxy.FaultCrash) {
+			b.logNotTried(fmt.Sprintf("a crash after the statement %q in %s", stmt.Summary(), b.description()),
 				reasonFewerStatements)
 			continue
 		}
@@ -320,7 +321,7 @@ func (b *batchTest) testCrashes(want, got *run) *finding {
 				cause: fmt.Sprintf("the crash came after the statement %q, "+
 					"when the handler had already done work outside the batch's transaction; "+
 					"run every write with the context of one of the batch's messages, "+
-					"and send external services an idempotency key for each event", stmt.summary()),
+					"and send external services an idempotency key for each event", stmt.Summary()),
 			}
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"regexp"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/scratch"
 )
 
 // joinedUpdateSQL matches an UPDATE that selects its rows with a join or a list. Such a statement
@@ -18,7 +20,7 @@ var joinedUpdateSQL = regexp.MustCompile(`(?i)^(with\b.*)?\bupdate\b.*\b(from|jo
 // needsOrderingKey is true, and there are no diffs, if an unordered batch got two of the user's
 // events whose order matters. In production they must share an ordering key, so they'd never be in
 // the same batch.
-func (b *batchTest) confirmedDiffs(want, got *run) (diffs []difference, needsOrderingKey bool) {
+func (b *batchTest) confirmedDiffs(want, got *run) (diffs []scratch.Difference, needsOrderingKey bool) {
 	if b.sameOutcome(want, got) {
 		return nil, false
 	}
@@ -29,16 +31,16 @@ func (b *batchTest) confirmedDiffs(want, got *run) (diffs []difference, needsOrd
 }
 
 // confirmOrdered requires the batch to match the events in their original order.
-func (b *batchTest) confirmOrdered(want, got *run) []difference {
+func (b *batchTest) confirmOrdered(want, got *run) []scratch.Difference {
 	waitForNextSecond(time.Now())
 
-	var payloadDiffs []difference
+	var payloadDiffs []scratch.Difference
 	for range confirmationRuns {
 		want = b.replayAndLearn(want)
 
 		// A batch with the wrong rows gets no second try, because the handler might then keep the
 		// order by chance.
-		if tableDiffs := b.ignored.diffTables(want.tables, got.tables); len(tableDiffs) > 0 {
+		if tableDiffs := b.ignored.DiffTables(want.tables, got.tables); len(tableDiffs) > 0 {
 			return tableDiffs
 		}
 
@@ -53,7 +55,7 @@ func (b *batchTest) confirmOrdered(want, got *run) []difference {
 }
 
 // confirmUnordered accepts a batch that matches the events in either order.
-func (b *batchTest) confirmUnordered(want, got *run) (diffs []difference, needsOrderingKey bool) {
+func (b *batchTest) confirmUnordered(want, got *run) (diffs []scratch.Difference, needsOrderingKey bool) {
 	opposite := b.reversed().playPair(oneByOne, scenario{})
 	if b.sameOutcome(opposite, got) {
 		return nil, false
@@ -69,7 +71,7 @@ func (b *batchTest) confirmUnordered(want, got *run) (diffs []difference, needsO
 		}
 
 		// One repeat is enough to confirm wrong rows. Only payloads need more.
-		if !b.ignored.sameTables(want.tables, got.tables) && !b.ignored.sameTables(opposite.tables, got.tables) {
+		if !b.ignored.SameTables(want.tables, got.tables) && !b.ignored.SameTables(opposite.tables, got.tables) {
 			break
 		}
 	}
@@ -86,8 +88,8 @@ func (b *batchTest) confirmUnordered(want, got *run) (diffs []difference, needsO
 // replayAndLearn processes the events one by one again, and ignores whatever differs from the
 // earlier run.
 func (b *batchTest) replayAndLearn(earlier *run) *run {
-	again := b.playPair(oneByOne, scenario{ids: advancedIDs})
-	b.ignored.learnColumns(earlier.tables, again.tables)
+	again := b.playPair(oneByOne, scenario{ids: scratch.AdvancedIDs})
+	b.ignored.LearnColumns(earlier.tables, again.tables)
 	b.learnPayloadFields(earlier, again)
 	return again
 }
@@ -96,12 +98,12 @@ func (b *batchTest) sameOutcome(want, got *run) bool {
 	return len(b.diffOutcomes(want, got)) == 0
 }
 
-func (b *batchTest) diffOutcomes(want, got *run) []difference {
-	return append(b.ignored.diffTables(want.tables, got.tables), b.diffPayloads(want, got)...)
+func (b *batchTest) diffOutcomes(want, got *run) []scratch.Difference {
+	return append(b.ignored.DiffTables(want.tables, got.tables), b.diffPayloads(want, got)...)
 }
 
 // explainBatch returns the likely cause and the fix for a batch with the wrong outcome.
-func (b *batchTest) explainBatch(got *run, diffs []difference) string {
+func (b *batchTest) explainBatch(got *run, diffs []scratch.Difference) string {
 	const ifIntended = "; if the difference is intended, ignore it with Service.MayDiffer; " +
 		"see docs/guides/batches.md#testing"
 
@@ -113,9 +115,9 @@ func (b *batchTest) explainBatch(got *run, diffs []difference) string {
 	eventsShareRows := b.pair.isCopy || b.kind == orderedBatches
 	if eventsShareRows {
 		for _, stmt := range got.statements {
-			if stmt.inHandler && joinedUpdateSQL.MatchString(stmt.text) && mentionsAnyTable(stmt.text, diffs) {
+			if stmt.InHandler && joinedUpdateSQL.MatchString(stmt.Text) && scratch.MentionsAnyTable(stmt.Text, diffs) {
 				cause := fmt.Sprintf("the statement %q updates each row only once, even if two events match it; %s",
-					stmt.summary(), fix)
+					stmt.Summary(), fix)
 				return cause + ifIntended
 			}
 		}

@@ -3,6 +3,7 @@ package idempotencytest
 import (
 	"sync"
 
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 	"github.com/watermill-idempotency/idempotency/internal/core/batch"
 )
 
@@ -30,19 +31,19 @@ func (b *batchTest) playPair(mode deliveryMode, sc scenario) *run {
 			break
 		}
 	}
-	s.recorder.waitUntilQuiet(b.quietPeriod)
+	s.recorder.WaitUntilQuiet(b.quietPeriod)
 
 	if s.hasCrashed() {
 		s.stop()
 		s = b.startService(r)
 
-		s.recorder.startEvent(b.pair.index, fault{})
+		s.recorder.StartEvent(b.pair.index, proxy.Fault{})
 		s.deliverUntilAcked(b.pair.first)
 		r.reply = s.deliverUntilAcked(b.pair.second)
-		s.recorder.waitUntilQuiet(b.quietPeriod)
+		s.recorder.WaitUntilQuiet(b.quietPeriod)
 	}
 
-	r.statements = firstRecorder.recorded()
+	r.statements = firstRecorder.Recorded()
 	r.finishWithOutput(b.readTables())
 	return r
 }

@@ -34,7 +34,7 @@ func (b broker) Publish(topic string, messages ...*message.Message) error {
 		return errCrashed
 	}
 
-	duringEventTx := b.service.recorder.hasOpenEventTx()
+	duringEventTx := b.service.recorder.HasOpenEventTx()
 	b.service.run.recordPublished(topic, messages, duringEventTx)
 	return nil
 }

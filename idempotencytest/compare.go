@@ -34,7 +34,7 @@ func (t *crashTest) learnTimestamps() {
 
 	waitForNextSecond(t.baselineStartedAt)
 	later := t.play(scenario{})
-	t.ignored.learnColumns(t.baseline.tables, later.tables)
+	t.ignored.LearnColumns(t.baseline.tables, later.tables)
 }
 
 // compareWithBaseline compares everything but the payloads of published messages.
@@ -45,10 +45,10 @@ func (t *crashTest) compareWithBaseline(r *run) *finding {
 	if f := t.compareTables(r); f != nil {
 		return f
 	}
-	if r.swallowed.abortedTx {
+	if r.swallowed.AbortedTx {
 		return &finding{
 			problem: "the handler returned nil even though a SQL error had aborted its transaction",
-			cause:   explainSwallowedError(r.swallowed.statement),
+			cause:   explainSwallowedError(r.swallowed.Statement),
 		}
 	}
 	if f := t.compareTopics(r); f != nil {
@@ -70,12 +70,12 @@ func (t *crashTest) checkProcessed(r *run) *finding {
 			),
 		}
 	}
-	if r.tables.claimCount() >= t.baseline.tables.claimCount() {
+	if r.tables.ClaimCount() >= t.baseline.tables.ClaimCount() {
 		return nil
 	}
 
 	cause := anyOf(r.explainUnprocessed(), fixInMemoryState)
-	if len(r.tables.parkedErrors()) > len(t.baseline.tables.parkedErrors()) {
+	if len(r.tables.ParkedErrors()) > len(t.baseline.tables.ParkedErrors()) {
 		return &finding{problem: "after a simulated failure, the event was parked instead of processed", cause: cause}
 	}
 	return &finding{
@@ -86,7 +86,7 @@ func (t *crashTest) checkProcessed(r *run) *finding {
 
 func (t *crashTest) compareTables(r *run) *finding {
 	if r.rollback != nil {
-		if diffs := t.ignored.diffTables(r.rollback.beforeEvent, r.rollback.afterCrash); len(diffs) > 0 {
+		if diffs := t.ignored.DiffTables(r.rollback.beforeEvent, r.rollback.afterCrash); len(diffs) > 0 {
 			return &finding{
 				problem: "a simulated crash rolled back the event's transaction, but these changes weren't undone" +
 					diffLegend,
@@ -96,7 +96,7 @@ func (t *crashTest) compareTables(r *run) *finding {
 		}
 	}
 
-	if diffs := t.ignored.diffTables(t.baseline.tables, r.tables); len(diffs) > 0 {
+	if diffs := t.ignored.DiffTables(t.baseline.tables, r.tables); len(diffs) > 0 {
 		return &finding{
 			problem: "after a simulated failure, the tables don't match a run with no failures" + diffLegend,
 			diffs:   diffs,

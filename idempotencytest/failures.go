@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 )
 
 // lateWorkTimeout is how long to wait for a goroutine that has outlived its handler.
@@ -17,20 +19,20 @@ const reasonFewerStatements = "the service ran fewer statements than on its firs
 // testCrashesAndSQLErrors plays two runs for each statement: one crashes the service right after
 // the statement, and the other makes the statement fail.
 func (t *crashTest) testCrashesAndSQLErrors() *finding {
-	seesEventTx := slices.ContainsFunc(t.baseline.statements, func(stmt statement) bool { return stmt.inEventTx })
+	seesEventTx := slices.ContainsFunc(t.baseline.statements, func(stmt proxy.Statement) bool { return stmt.InEventTx })
 	if !seesEventTx {
 		t.logNotTried("crashes and SQL errors",
 			"Run can't see the event's transaction; open the database with Service.Driver and Service.DSN")
 	}
 
 	for _, stmt := range t.baseline.faultTargets() {
-		for _, kind := range []faultKind{faultCrash, faultSQLError} {
-			r := t.play(scenario{fault: fault{kind: kind, at: stmt.position}})
+		for _, kind := range []proxy.FaultKind{proxy.FaultCrash, proxy.FaultSQLError} {
+			r := t.play(scenario{fault: proxy.Fault{Kind: kind, At: stmt.Position}})
 			if f := t.checkRun(r); f != nil {
 				return f
 			}
 			if !r.wasInjected(kind) {
-				t.logNotTried(fmt.Sprintf("a simulated failure at the statement %q", stmt.summary()), reasonFewerStatements)
+				t.logNotTried(fmt.Sprintf("a simulated failure at the statement %q", stmt.Summary()), reasonFewerStatements)
 			}
 		}
 	}

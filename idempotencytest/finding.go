@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/scratch"
 )
 
 // finding is a bug in the service, or a mistake in the test's setup, in the form that [Run] reports
@@ -13,7 +16,7 @@ type finding struct {
 	problem string
 
 	// diffs lists the rows or payload fields that show the problem, if there are any.
-	diffs []difference
+	diffs []scratch.Difference
 
 	// cause gives the likely reason, followed by the fix. Use [anyOf] if there are several.
 	cause string
@@ -70,9 +73,9 @@ func (t *crashTest) explainFailedBaseline() string {
 // explainUnprocessed returns the most specific reason available for why an event wasn't processed.
 func (r *run) explainUnprocessed() string {
 	for _, stmt := range r.statements {
-		if stmt.failedByItself() && stmt.writesOutsideEventTx() {
+		if stmt.FailedByItself() && stmt.WritesOutsideEventTx() {
 			return fmt.Sprintf("the statement %q failed with %q and %s",
-				stmt.summary(), stmt.errorText, ranOutsideEventTx)
+				stmt.Summary(), stmt.ErrorText, ranOutsideEventTx)
 		}
 	}
 
@@ -125,7 +128,7 @@ func (t *crashTest) explainEffects(r *run, want, got []string) string {
 func (t *crashTest) explainOutput(r *run, want, got []string, fix string) string {
 	// A crash at the commit loses both in-memory state and the work that follows the commit. The
 	// two look the same from outside, so name both.
-	if len(got) < len(want) && r.scenario.fault.isCrashAtEventCommit() {
+	if len(got) < len(want) && r.scenario.fault.IsCrashAtEventCommit() {
 		sentAfterCommit := "the simulated crash came right after the commit; " +
 			"if the service sends the missing output after the commit (from AfterCommit, for example), " + fix
 		return anyOf(sentAfterCommit, fixInMemoryState)
@@ -135,7 +138,7 @@ func (t *crashTest) explainOutput(r *run, want, got []string, fix string) string
 
 // explainDiffs returns the likely reason why a run's outcome differs from the baseline's. diffs
 // lists the affected tables, and is nil if the difference lies elsewhere.
-func (t *crashTest) explainDiffs(r *run, diffs []difference) string {
+func (t *crashTest) explainDiffs(r *run, diffs []scratch.Difference) string {
 	if r.scenario.shutdownAt > 0 {
 		return anyOf(
 			"a simulated shutdown canceled the handler's context; "+
@@ -143,13 +146,13 @@ func (t *crashTest) explainDiffs(r *run, diffs []difference) string {
 			fixInMemoryState,
 		)
 	}
-	if r.swallowed.statement != nil {
+	if r.swallowed.Statement != nil {
 		// The handler may expect the error and already use a savepoint, so offer a second cause.
-		return anyOf(explainSwallowedError(r.swallowed.statement), fixInMemoryState)
+		return anyOf(explainSwallowedError(r.swallowed.Statement), fixInMemoryState)
 	}
 
 	for _, stmt := range slices.Concat(t.baseline.statements, r.statements) {
-		if stmt.writesOutsideEventTx() && mentionsAnyTable(stmt.text, diffs) {
+		if stmt.WritesOutsideEventTx() && scratch.MentionsAnyTable(stmt.Text, diffs) {
 			return t.explainUnprotectedWrite(stmt)
 		}
 	}
@@ -163,27 +166,27 @@ func (t *crashTest) explainDiffs(r *run, diffs []difference) string {
 	)
 }
 
-func explainSwallowedError(stmt *statement) string {
-	if !stmt.failedByItself() {
+func explainSwallowedError(stmt *proxy.Statement) string {
+	if !stmt.FailedByItself() {
 		return fmt.Sprintf("the handler ignored a simulated error from the statement %q; "+
-			"return every error except the specific ones you expect", stmt.summary())
+			"return every error except the specific ones you expect", stmt.Summary())
 	}
 	return fmt.Sprintf("the statement %q failed with %q, and the handler ignored the error; "+
 		"return the error, or use WithStatementRollback if the handler needs to continue after it on PostgreSQL",
-		stmt.summary(), stmt.errorText)
+		stmt.Summary(), stmt.ErrorText)
 }
 
 // explainUnprotectedWrite describes a statement that wrote outside the event's transaction.
-func (t *crashTest) explainUnprotectedWrite(stmt statement) string {
-	if !stmt.inHandler {
+func (t *crashTest) explainUnprotectedWrite(stmt proxy.Statement) string {
+	if !stmt.InHandler {
 		return fmt.Sprintf("the statement %q ran outside the handler, probably after the commit, "+
 			"so a crash can lose the write; "+
-			"run it in the handler's transaction, and make the handler wait for its goroutines", stmt.summary())
+			"run it in the handler's transaction, and make the handler wait for its goroutines", stmt.Summary())
 	}
 	if len(t.baseline.effects) > 0 {
 		return fmt.Sprintf("the statement %q %s; "+
 			`if the statement sets an "already sent" flag before an external call, `+
-			"a crash between the two means the call is never made", stmt.summary(), ranOutsideEventTx)
+			"a crash between the two means the call is never made", stmt.Summary(), ranOutsideEventTx)
 	}
-	return fmt.Sprintf("the statement %q %s", stmt.summary(), ranOutsideEventTx)
+	return fmt.Sprintf("the statement %q %s", stmt.Summary(), ranOutsideEventTx)
 }

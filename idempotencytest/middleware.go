@@ -112,12 +112,12 @@ func (s *Service) observeBatch(msgs []*message.Message, handle func() error) err
 // callHandler calls handle, attributes the statements sent in the meantime to the handler, and
 // records the result.
 func (s *Service) callHandler(handle func() error) error {
-	s.recorder.handlerStarted()
+	s.recorder.HandlerStarted()
 
 	// If handle panics, the deferred function sees this initial value.
 	err := errPanicked
 	defer func() {
-		failure := s.recorder.handlerReturned()
+		failure := s.recorder.HandlerReturned()
 		if !s.hasCrashed() {
 			s.run.handlerReturned(err, failure)
 		}
@@ -128,7 +128,8 @@ func (s *Service) callHandler(handle func() error) error {
 }
 
 // lateWorkTracer detects statements that are attempted after their handler has returned. The
-// [recorder] can't see those, because the library rejects them before they reach the database.
+// [proxy.Recorder] can't see those, because the library rejects them before they reach the
+// database.
 type lateWorkTracer struct {
 	handlerctx.Tracer
 

@@ -8,6 +8,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 	"github.com/watermill-idempotency/idempotency/internal/core/calls"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
@@ -74,31 +75,31 @@ type observations struct {
 	middlewareError string
 
 	// swallowed is the last SQL error after which a handler still returned nil.
-	swallowed sqlFailure
+	swallowed proxy.SQLFailure
 
 	// gaveUp is closed when a handler has failed too often.
 	gaveUp chan struct{}
 }
 
 // handlerReturned records a handler's result, and gives up on the run if the handler keeps failing.
-func (o *observations) handlerReturned(err error, failure sqlFailure) {
+func (o *observations) handlerReturned(err error, failure proxy.SQLFailure) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
 	o.handlerReturns++
-	hasSucceeded := err == nil && failure.statement == nil
+	hasSucceeded := err == nil && failure.Statement == nil
 	if hasSucceeded {
 		return
 	}
 
 	switch {
-	case err == nil && failure.isHarmless():
+	case err == nil && failure.IsHarmless():
 		o.swallowed = failure
-		o.harmlessErrors = append(o.harmlessErrors, explainSwallowedError(failure.statement))
+		o.harmlessErrors = append(o.harmlessErrors, explainSwallowedError(failure.Statement))
 	case err == nil:
 		// A statement failed, but the handler swallowed the error.
 		o.swallowed = failure
-		o.handlerErrors = append(o.handlerErrors, explainSwallowedError(failure.statement))
+		o.handlerErrors = append(o.handlerErrors, explainSwallowedError(failure.Statement))
 	case isPendingCall(err.Error()):
 		o.pendingCallError = err.Error()
 	default:

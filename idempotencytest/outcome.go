@@ -6,6 +6,8 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/scratch"
 )
 
 // Races and batches add these pseudo-tables to a snapshot, so that other results are compared and
@@ -34,11 +36,11 @@ type run struct {
 	kindUnderTest batchKind
 
 	// tables is the state of the database at the end of the run.
-	tables snapshot
+	tables scratch.Snapshot
 
 	// history holds the state of the database before event i at index i, followed by the final
 	// state.
-	history []snapshot
+	history []scratch.Snapshot
 
 	// rollback is nil unless a crash rolled an event back.
 	rollback *rollback
@@ -47,7 +49,7 @@ type run struct {
 	sessionLeaks []string
 
 	// statements lists what the first instance sent to the database.
-	statements []statement
+	statements []proxy.Statement
 
 	// reply is the result of the last delivery.
 	reply reply
@@ -66,8 +68,8 @@ type run struct {
 // rollback holds the state of the database on either side of an attempt that a crash rolled back.
 // Any difference between the two was written outside the event's transaction.
 type rollback struct {
-	beforeEvent snapshot
-	afterCrash  snapshot
+	beforeEvent scratch.Snapshot
+	afterCrash  scratch.Snapshot
 }
 
 func newRun() *run {
@@ -137,21 +139,21 @@ func (r *run) resetForBatchTest(kind batchKind, sc scenario) {
 // finishWithOutput ends the run of a race or a batch, whose output is compared like rows. It stores
 // the final tables, and adds the pseudo-tables for its published topics and effects to them.
 // Messages that are still in an outbox count as published.
-func (r *run) finishWithOutput(tables snapshot) {
+func (r *run) finishWithOutput(tables scratch.Snapshot) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
 	r.tables = tables
 	r.published = append(r.published, outboxMessages(r.tables)...)
-	r.tables[publishedPseudoTable] = singleColumnTable("topic", topicsOf(r.published))
-	r.tables[effectsPseudoTable] = singleColumnTable("effect", r.effects)
+	r.tables[publishedPseudoTable] = scratch.SingleColumnTable("topic", topicsOf(r.published))
+	r.tables[effectsPseudoTable] = scratch.SingleColumnTable("effect", r.effects)
 }
 
 // faultTargets returns the statements at which a later run can inject a fault.
-func (r *run) faultTargets() []statement {
-	var targets []statement
+func (r *run) faultTargets() []proxy.Statement {
+	var targets []proxy.Statement
 	for _, stmt := range r.statements {
-		if stmt.isFaultTarget() {
+		if stmt.IsFaultTarget() {
 			targets = append(targets, stmt)
 		}
 	}
@@ -160,10 +162,10 @@ func (r *run) faultTargets() []statement {
 
 // handlerStatements returns the statements that the handlers sent for an event, along with the
 // event's COMMIT.
-func (r *run) handlerStatements(eventIndex int) []statement {
-	var statements []statement
+func (r *run) handlerStatements(eventIndex int) []proxy.Statement {
+	var statements []proxy.Statement
 	for _, stmt := range r.faultTargets() {
-		if stmt.position.eventIndex == eventIndex && (stmt.inHandler || stmt.inEventTx) {
+		if stmt.Position.EventIndex == eventIndex && (stmt.InHandler || stmt.InEventTx) {
 			statements = append(statements, stmt)
 		}
 	}
@@ -171,8 +173,8 @@ func (r *run) handlerStatements(eventIndex int) []statement {
 }
 
 // wasInjected reports whether a fault of the given kind actually hit a statement.
-func (r *run) wasInjected(kind faultKind) bool {
-	return slices.ContainsFunc(r.statements, func(stmt statement) bool { return stmt.fault == kind })
+func (r *run) wasInjected(kind proxy.FaultKind) bool {
+	return slices.ContainsFunc(r.statements, func(stmt proxy.Statement) bool { return stmt.Fault == kind })
 }
 
 // wasInOutbox reports whether msg had been committed to an outbox before one of the deliveries.
@@ -181,11 +183,11 @@ func (r *run) wasInOutbox(msg publishedMessage) bool {
 }
 
 func (r *run) claimsAddedBy(eventIndex int) int {
-	return r.history[eventIndex+1].claimCount() - r.history[eventIndex].claimCount()
+	return r.history[eventIndex+1].ClaimCount() - r.history[eventIndex].ClaimCount()
 }
 
 // allErrors returns the errors of parked events, followed by those of handlers. Findings quote the
 // last one, and a handler's error says more about a failed statement.
 func (r *run) allErrors() []string {
-	return slices.Compact(slices.Concat(r.tables.parkedErrors(), r.harmlessErrors, r.handlerErrors))
+	return slices.Compact(slices.Concat(r.tables.ParkedErrors(), r.harmlessErrors, r.handlerErrors))
 }

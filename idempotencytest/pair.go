@@ -39,14 +39,14 @@ func (p eventPair) reversed() eventPair {
 // prepareForPair resets the database, starts the service and delivers the events that precede the
 // pair. The scenario's fault applies from then on.
 func (t *crashTest) prepareForPair(pair eventPair, sc scenario) *Service {
-	t.requireNoError(t.db.restore(sc.ids))
+	t.requireNoError(t.db.Restore(sc.ids))
 
 	s := t.startService(newRun())
 	for _, event := range t.events[:pair.index] {
 		s.deliverUntilAcked(event)
 	}
 
-	s.recorder.startEvent(pair.index, sc.fault)
+	s.recorder.StartEvent(pair.index, sc.fault)
 	return s
 }
 

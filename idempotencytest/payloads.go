@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/scratch"
 )
 
 // payloadFields maps a path, such as "topic:orders.items.price", to the sorted values that a run's
@@ -68,14 +70,14 @@ func (f payloadFields) add(path string, value any) {
 
 // diffPayloads compares the payload fields that aren't ignored. It looks only at the paths in want,
 // because the others may have random names.
-func (t *crashTest) diffPayloads(want, got *run) []difference {
+func (t *crashTest) diffPayloads(want, got *run) []scratch.Difference {
 	wantFields := payloadFieldsOf(want)
 	gotFields := payloadFieldsOf(got)
 
-	var diffs []difference
+	var diffs []scratch.Difference
 	for _, path := range slices.Sorted(maps.Keys(wantFields)) {
 		if !t.ignored[path] && !slices.Equal(wantFields[path], gotFields[path]) {
-			diffs = append(diffs, difference{name: path, missing: wantFields[path], extra: gotFields[path]})
+			diffs = append(diffs, scratch.Difference{Name: path, Missing: wantFields[path], Extra: gotFields[path]})
 		}
 	}
 	return diffs
@@ -84,6 +86,6 @@ func (t *crashTest) diffPayloads(want, got *run) []difference {
 // learnPayloadFields ignores the payload fields that differ between two runs of the same scenario.
 func (t *crashTest) learnPayloadFields(a, b *run) {
 	for _, diff := range t.diffPayloads(a, b) {
-		t.ignored[diff.name] = true
+		t.ignored[diff.Name] = true
 	}
 }

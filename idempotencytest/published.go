@@ -3,6 +3,8 @@ package idempotencytest
 import (
 	"encoding/json"
 	"slices"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/scratch"
 )
 
 // publishedMessage is a message that the service has published or stored in an outbox.
@@ -24,9 +26,9 @@ type outboxEnvelope struct {
 
 // outboxMessages returns the messages that are waiting in outboxes, including delayed ones. They
 // count as published, because the forwarder may lag behind or not run in the test at all.
-func outboxMessages(tables snapshot) []publishedMessage {
+func outboxMessages(tables scratch.Snapshot) []publishedMessage {
 	var messages []publishedMessage
-	for _, value := range tables.outboxEnvelopes() {
+	for _, value := range tables.OutboxEnvelopes() {
 		var envelope outboxEnvelope
 		if err := json.Unmarshal([]byte(value), &envelope); err != nil {
 			// A row that isn't an envelope has no topic or payload to compare.

@@ -6,6 +6,9 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/scratch"
 )
 
 // These are the reasons for logging a race as not tried.
@@ -25,7 +28,7 @@ const reasonSameEventID = "Run couldn't give the copy a different event ID; " +
 // testRaces races each event with a copy of itself, and then the last event with each of the events
 // from [Service.RaceWith].
 func (t *crashTest) testRaces(raceEvents []*message.Message) *finding {
-	if t.db.hasSingleWriter() {
+	if t.db.HasSingleWriter() {
 		t.logNotTried("concurrent events", "SQLite allows only one writer at a time")
 		return nil
 	}
@@ -91,7 +94,7 @@ func (t *crashTest) playCopiesSerially(index int) iter.Seq2[raceTest, serialResu
 			pair:      eventPair{first: event, second: copyWithNewID(event), index: index, isCopy: true},
 		}
 
-		serial := race.playSerially(sameIDs)
+		serial := race.playSerially(scratch.SameIDs)
 		if !yield(race, serial) {
 			return
 		}
@@ -102,7 +105,7 @@ func (t *crashTest) playCopiesSerially(index int) iter.Seq2[raceTest, serialResu
 		// A handler that skips the plain copy gets its event ID from somewhere else.
 		for _, guess := range guessCopiesWithNewID(event, serial.duplicateID) {
 			race.pair.second = guess
-			guessed := race.playSerially(sameIDs)
+			guessed := race.playSerially(scratch.SameIDs)
 			if !yield(race, guessed) {
 				return
 			}
@@ -112,11 +115,11 @@ func (t *crashTest) playCopiesSerially(index int) iter.Seq2[raceTest, serialResu
 
 // hasRoomForRace reports whether another event could interfere between the statements. A single
 // write and its COMMIT leave no such gap, unless the write also reads.
-func hasRoomForRace(statements []statement) bool {
+func hasRoomForRace(statements []proxy.Statement) bool {
 	const statementAndCommit = 2
 
 	if len(statements) == statementAndCommit {
-		return statements[0].mayRead()
+		return statements[0].MayRead()
 	}
 	return len(statements) > statementAndCommit
 }
@@ -130,8 +133,8 @@ func (t *crashTest) testRaceWithUserEvent(event *message.Message) *finding {
 		pair:      eventPair{first: t.events[last], second: event, index: last},
 	}
 
-	serial := race.playSerially(sameIDs)
-	if !serial.hasAckedBoth || serial.tables.claimCount() <= t.baseline.tables.claimCount() {
+	serial := race.playSerially(scratch.SameIDs)
+	if !serial.hasAckedBoth || serial.tables.ClaimCount() <= t.baseline.tables.ClaimCount() {
 		return &finding{
 			problem: "the event passed to RaceWith wasn't processed",
 			cause:   explainUnprocessedRaceEvent(serial),
@@ -142,7 +145,7 @@ func (t *crashTest) testRaceWithUserEvent(event *message.Message) *finding {
 	}
 
 	reversed := race.reversed()
-	reversedSerial := reversed.playSerially(sameIDs)
+	reversedSerial := reversed.playSerially(scratch.SameIDs)
 	if !reversedSerial.hasAckedBoth {
 		t.logNotTried("a race in which the RaceWith event starts first", reasonOppositeOrderFails)
 		return nil
@@ -174,7 +177,7 @@ func (r raceTest) reversed() raceTest {
 }
 
 // testInterleavings runs the second event in each gap between the first event's statements.
-func (r raceTest) testInterleavings(statements []statement, serial serialResult) *finding {
+func (r raceTest) testInterleavings(statements []proxy.Statement, serial serialResult) *finding {
 	if len(statements) == 0 {
 		return nil
 	}
@@ -187,10 +190,10 @@ func (r raceTest) testInterleavings(statements []statement, serial serialResult)
 	return nil
 }
 
-func (r raceTest) testGapBefore(stmt statement, serial serialResult) *finding {
-	description := fmt.Sprintf("a race in which a second event runs just before the statement %q", stmt.summary())
+func (r raceTest) testGapBefore(stmt proxy.Statement, serial serialResult) *finding {
+	description := fmt.Sprintf("a race in which a second event runs just before the statement %q", stmt.Summary())
 
-	concurrent := r.playConcurrently(stmt.position, serial.duration)
+	concurrent := r.playConcurrently(stmt.Position, serial.duration)
 	if concurrent.status == raceNotTried {
 		r.logNotTried(description, concurrent.reason)
 		return nil
@@ -218,30 +221,30 @@ func (r raceTest) testGapBefore(stmt statement, serial serialResult) *finding {
 // order. canCompare is false if the opposite order is needed, but the events fail in that order.
 //
 // Before it reports a difference, it plays more runs, which may add columns to r.ignored.
-func (r raceTest) replayAndCompare(inOrder, concurrent snapshot) (diffs []difference, canCompare bool) {
-	if r.ignored.sameTables(inOrder, concurrent) {
+func (r raceTest) replayAndCompare(inOrder, concurrent scratch.Snapshot) (diffs []scratch.Difference, canCompare bool) {
+	if r.ignored.SameTables(inOrder, concurrent) {
 		return nil, true
 	}
 
-	opposite := r.reversed().playSerially(sameIDs)
+	opposite := r.reversed().playSerially(scratch.SameIDs)
 	if !opposite.hasAckedBoth {
 		return nil, false
 	}
-	if r.ignored.sameTables(opposite.tables, concurrent) {
+	if r.ignored.SameTables(opposite.tables, concurrent) {
 		return nil, true
 	}
 
 	r.relearnFromBothOrders(inOrder, opposite.tables)
-	if r.ignored.sameTables(inOrder, concurrent) {
+	if r.ignored.SameTables(inOrder, concurrent) {
 		return nil, true
 	}
-	return r.ignored.diffTables(opposite.tables, concurrent), true
+	return r.ignored.DiffTables(opposite.tables, concurrent), true
 }
 
 // relearnFromBothOrders repeats both serial orders in a later second, and adds the columns that
 // change to the whole test's ignore list. The baseline can't reveal a timestamp, random value or
 // generated ID that only a second event writes, such as updated_at.
-func (r raceTest) relearnFromBothOrders(inOrder, opposite snapshot) {
+func (r raceTest) relearnFromBothOrders(inOrder, opposite scratch.Snapshot) {
 	waitForNextSecond(time.Now())
 	r.relearnColumns(inOrder)
 	r.reversed().relearnColumns(opposite)
@@ -249,24 +252,24 @@ func (r raceTest) relearnFromBothOrders(inOrder, opposite snapshot) {
 
 // relearnColumns plays the events serially again, and ignores the columns that differ from the
 // earlier result.
-func (r raceTest) relearnColumns(earlier snapshot) {
-	again := r.playSerially(advancedIDs)
-	r.ignored.learnColumns(earlier, again.tables)
+func (r raceTest) relearnColumns(earlier scratch.Snapshot) {
+	again := r.playSerially(scratch.AdvancedIDs)
+	r.ignored.LearnColumns(earlier, again.tables)
 }
 
 // explainRace returns the cause and the fix for a race in which the second event ran just before
 // stmt.
-func (r raceTest) explainRace(stmt statement) string {
+func (r raceTest) explainRace(stmt proxy.Statement) string {
 	if r.pair.isCopy {
 		return fmt.Sprintf("a second event ran just before the statement %q "+
 			"and changed data that the handler had already read; "+
 			"lock the row with SELECT ... FOR UPDATE, or compute the new value in SQL; "+
-			"if the row may not exist yet, use an upsert", stmt.summary())
+			"if the row may not exist yet, use an upsert", stmt.Summary())
 	}
 
 	return fmt.Sprintf("the second event ran just before the statement %q; "+
 		"each handler runs in a single transaction, so neither event saw the other's writes; "+
 		"have both handlers start by locking an existing row that they share, such as the parent row, "+
 		"with SELECT ... FOR UPDATE (on MySQL, also use Read Committed), or use Serializable isolation; "+
-		"see docs/guides/one-transaction.md#races-between-concurrent-events", stmt.summary())
+		"see docs/guides/one-transaction.md#races-between-concurrent-events", stmt.Summary())
 }

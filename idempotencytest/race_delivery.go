@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/scratch"
 )
 
 const (
@@ -28,7 +30,7 @@ type serialResult struct {
 	hasAckedBoth bool
 
 	// tables is nil unless both events were acked.
-	tables snapshot
+	tables scratch.Snapshot
 
 	// isSecondHandled is true if at least one handler ran for the second event.
 	isSecondHandled bool
@@ -42,7 +44,7 @@ type serialResult struct {
 }
 
 // playSerially delivers the second event after the first has been acked.
-func (r raceTest) playSerially(ids idMode) serialResult {
+func (r raceTest) playSerially(ids scratch.IDMode) serialResult {
 	s := r.prepareForPair(r.pair, scenario{ids: ids})
 	defer s.stop()
 
@@ -55,7 +57,7 @@ func (r raceTest) playSerially(ids idMode) serialResult {
 	if firstReply != acked {
 		return serialResult{run: s.run}
 	}
-	s.run.statements = s.recorder.recorded()
+	s.run.statements = s.recorder.Recorded()
 	firstKeys := s.run.handledKeys()[len(earlierKeys):]
 
 	secondReply := s.deliver(r.pair.second)
@@ -109,7 +111,7 @@ type concurrentResult struct {
 	status raceStatus
 
 	// tables is nil for raceNotTried.
-	tables snapshot
+	tables scratch.Snapshot
 
 	// reason explains any status other than raceComplete.
 	reason string
@@ -117,17 +119,17 @@ type concurrentResult struct {
 
 // playConcurrently pauses the first event at the given statement, and delivers the second in the
 // meantime.
-func (r raceTest) playConcurrently(at position, serialDuration time.Duration) concurrentResult {
-	pause := fault{kind: faultPause, at: at, paused: make(chan struct{}), resume: make(chan struct{})}
+func (r raceTest) playConcurrently(at proxy.Position, serialDuration time.Duration) concurrentResult {
+	pause := proxy.Fault{Kind: proxy.FaultPause, At: at, Paused: make(chan struct{}), Resume: make(chan struct{})}
 	s := r.prepareForPair(r.pair, scenario{fault: pause})
 	defer s.stop()
 
 	replies := make(chan reply, 2)
 	go func() { replies <- s.deliverUntilAcked(r.pair.first) }()
 	select {
-	case <-pause.paused:
+	case <-pause.Paused:
 	case <-replies:
-		close(pause.resume)
+		close(pause.Resume)
 		return concurrentResult{status: raceNotTried, reason: reasonFewerStatements}
 	}
 
@@ -136,7 +138,7 @@ func (r raceTest) playConcurrently(at position, serialDuration time.Duration) co
 	isDoneOrBlocked := r.waitUntilDoneOrBlocked(s, replies, serialDuration)
 	hasSecondStarted := len(s.run.handledKeys()) > handledBefore
 
-	close(pause.resume)
+	close(pause.Resume)
 	earlierReply := <-replies
 	laterReply := <-replies
 
@@ -166,14 +168,14 @@ func (r raceTest) waitUntilDoneOrBlocked(s *Service, replies <-chan reply, seria
 		if len(replies) > 0 {
 			return true
 		}
-		return r.db.isWaitingForLock(s.recorder.hasSlowStatement(slowThreshold))
+		return r.db.IsWaitingForLock(s.recorder.HasSlowStatement(slowThreshold))
 	})
 }
 
 // finishRun waits for the service to finish, and returns the tables to compare. It also stores
 // them in the service's run, where a finding can look up the errors of parked events.
-func (r raceTest) finishRun(s *Service) snapshot {
-	s.recorder.waitUntilQuiet(r.quietPeriod)
+func (r raceTest) finishRun(s *Service) scratch.Snapshot {
+	s.recorder.WaitUntilQuiet(r.quietPeriod)
 	tables := r.readTables()
 
 	if r.pair.isCopy {
@@ -184,7 +186,7 @@ func (r raceTest) finishRun(s *Service) snapshot {
 	// Two different events can each leave a step to the other, such as shipping an order. The rows
 	// won't show that if the step only publishes a message, has an effect or fills an ignored
 	// column like shipped_at, so compare those too.
-	tables[nullsPseudoTable] = singleColumnTable("column", r.ignoredByUser.nullColumns(tables))
+	tables[nullsPseudoTable] = scratch.SingleColumnTable("column", r.ignoredByUser.NullColumns(tables))
 	s.run.finishWithOutput(tables)
 	return tables
 }

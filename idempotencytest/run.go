@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/scratch"
 )
 
 const (
@@ -58,15 +60,15 @@ func Run(tb testing.TB, server string, start func(s *Service) *message.Router, e
 		start:         start,
 		events:        events,
 		raceTopics:    make(map[*message.Message]string),
-		ignored:       make(ignoreList),
-		ignoredByUser: make(ignoreList),
+		ignored:       make(scratch.IgnoreList),
+		ignoredByUser: make(scratch.IgnoreList),
 		quietPeriod:   longQuietPeriod,
 	}
 
-	db, err := openDatabase(tb, server)
+	db, err := scratch.Open(tb, server)
 	t.requireNoError(err)
 	t.db = db
-	defer func() { t.requireNoError(db.close()) }()
+	defer func() { t.requireNoError(db.Close()) }()
 
 	if f := t.findBug(); f != nil {
 		tb.Error(f)
@@ -84,14 +86,14 @@ func Run(tb testing.TB, server string, start func(s *Service) *message.Router, e
 // The test doesn't know what the service is supposed to do, so it compares the service with itself.
 // It first delivers the events without any failure, which gives the baseline. Then, for each
 // [scenario], it resets the database, starts the service again and checks that the outcome is the
-// same. A proxy in front of the database reports each statement to a [recorder], which is how a
-// scenario injects a fault at an exact point.
+// same. A proxy in front of the database reports each statement to a [proxy.Recorder], which is
+// how a scenario injects a fault at an exact point.
 //
 // Methods that return a [*finding] return nil if they found nothing wrong.
 type crashTest struct {
 	testing.TB
 
-	db     database
+	db     scratch.Database
 	start  func(s *Service) *message.Router
 	events []*message.Message
 
@@ -100,16 +102,16 @@ type crashTest struct {
 
 	// ignored lists everything that comparisons leave out. It grows as the test discovers values
 	// that change on every run.
-	ignored ignoreList
+	ignored scratch.IgnoreList
 
 	// ignoredByUser is the part of ignored that was passed to [Service.MayDiffer].
-	ignoredByUser ignoreList
+	ignoredByUser scratch.IgnoreList
 
 	// quietPeriod is either [longQuietPeriod] or [shortQuietPeriod].
 	quietPeriod time.Duration
 
 	// initialTables is the state of the database before the first event.
-	initialTables snapshot
+	initialTables scratch.Snapshot
 
 	// baseline is the first run without failures. It's nil until that run has finished.
 	baseline *run
@@ -166,17 +168,17 @@ func (t *crashTest) setUp() []*message.Message {
 	s := t.startService(newRun())
 	s.stop()
 
-	t.requireNoError(t.db.save())
+	t.requireNoError(t.db.Save())
 	t.initialTables = t.readTables()
 
 	return s.raceEvents
 }
 
 // readTables returns the database's committed rows.
-func (t *crashTest) readTables() snapshot {
+func (t *crashTest) readTables() scratch.Snapshot {
 	t.Helper()
 
-	tables, err := t.db.read()
+	tables, err := t.db.Read()
 	t.requireNoError(err)
 	return tables
 }

@@ -2,13 +2,16 @@ package idempotencytest
 
 import (
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/scratch"
 )
 
 // scenario describes how a run departs from the baseline. The zero value delivers the events
 // without any failure.
 type scenario struct {
-	fault fault
-	ids   idMode
+	fault proxy.Fault
+	ids   scratch.IDMode
 
 	// shutdownAt selects the handler call that a shutdown interrupts. It counts from 1 and skips
 	// retries. Zero means no shutdown.
@@ -20,17 +23,17 @@ type scenario struct {
 }
 
 func (sc scenario) injectsFailure() bool {
-	return sc.fault.kind != faultNone || sc.shutdownAt != 0
+	return sc.fault.Kind != proxy.FaultNone || sc.shutdownAt != 0
 }
 
 // play resets the database, starts the service and delivers the test's events under the given
 // scenario. It stops at the first event that's never acked.
 func (t *crashTest) play(sc scenario) *run {
-	t.requireNoError(t.db.restore(sc.ids))
+	t.requireNoError(t.db.Restore(sc.ids))
 
 	r := newRun()
 	r.scenario = sc
-	r.history = []snapshot{t.initialTables}
+	r.history = []scratch.Snapshot{t.initialTables}
 
 	sup := &supervisor{test: t, run: r, service: t.startService(r)}
 	defer func() { sup.service.stop() }() // A crash replaces the instance.
@@ -38,7 +41,7 @@ func (t *crashTest) play(sc scenario) *run {
 	// Only the first instance gets the fault, so that its replacement can finish the event.
 	firstRecorder := sup.service.recorder
 	for i := range t.events {
-		firstRecorder.startEvent(i, sc.fault)
+		firstRecorder.StartEvent(i, sc.fault)
 		sup.deliver(i)
 		sup.waitUntilFinished(i)
 
@@ -49,7 +52,7 @@ func (t *crashTest) play(sc scenario) *run {
 		}
 	}
 
-	r.statements = firstRecorder.recorded()
+	r.statements = firstRecorder.Recorded()
 	r.deliveryTopics = sup.service.deliveryTopics()
 	r.countOutboxAsPublished()
 	r.sessionLeaks = sup.sessionLeaks()
@@ -102,19 +105,19 @@ func (s *supervisor) deliver(eventIndex int) {
 // isEventUnfinished reports whether it's too early for an ack, because the event's transaction is
 // still open or nothing has been handled or parked yet.
 func (s *supervisor) isEventUnfinished() bool {
-	if s.service.recorder.hasOpenEventTx() {
+	if s.service.recorder.HasOpenEventTx() {
 		return true
 	}
 	if s.run.hasHandlerReturned() {
 		return false
 	}
-	return len(s.test.readTables().parkedErrors()) == 0
+	return len(s.test.readTables().ParkedErrors()) == 0
 }
 
 // waitUntilFinished waits for any work that follows an event's ack. If that work crashes the
 // service, the event isn't redelivered, since a broker wouldn't redeliver it either.
 func (s *supervisor) waitUntilFinished(eventIndex int) {
-	s.service.recorder.waitUntilQuiet(s.test.quietPeriod)
+	s.service.recorder.WaitUntilQuiet(s.test.quietPeriod)
 	if s.service.hasCrashed() {
 		s.restart(eventIndex)
 	}
@@ -126,7 +129,7 @@ func (s *supervisor) restart(eventIndex int) {
 
 	afterCrash := s.test.readTables()
 	beforeEvent := s.test.baseline.history[eventIndex]
-	isRolledBack := afterCrash.claimCount() == beforeEvent.claimCount()
+	isRolledBack := afterCrash.ClaimCount() == beforeEvent.ClaimCount()
 	if isRolledBack && s.run.rollback == nil {
 		s.run.rollback = &rollback{beforeEvent: beforeEvent, afterCrash: afterCrash}
 	}
@@ -137,9 +140,9 @@ func (s *supervisor) restart(eventIndex int) {
 // sessionLeaks describes the locks, temporary tables and settings that the service has left on its
 // connections.
 func (s *supervisor) sessionLeaks() []string {
-	leaks, err := s.test.db.sessionLeaks()
+	leaks, err := s.test.db.SessionLeaks()
 	s.test.requireNoError(err)
-	return append(leaks, s.service.recorder.changedSettings()...)
+	return append(leaks, s.service.recorder.ChangedSettings()...)
 }
 
 // waitUntil polls condition, and reports whether it became true within the timeout.

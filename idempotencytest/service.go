@@ -10,6 +10,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
@@ -40,7 +41,7 @@ type Service struct {
 
 	test         *crashTest
 	run          *run
-	recorder     *recorder
+	recorder     *proxy.Recorder
 	disconnectDB func()
 	router       *message.Router
 
@@ -171,13 +172,13 @@ func (t *crashTest) startService(r *run) *Service {
 		crashed:       make(chan struct{}),
 	}
 	s.Broker = broker{service: s}
-	s.recorder = newRecorder(s.crash)
+	s.recorder = proxy.NewRecorder(s.crash)
 
-	proxy, err := t.db.startProxy(s.recorder)
+	endpoint, err := t.db.StartProxy(s.recorder)
 	t.requireNoError(err)
-	s.DSN = proxy.dsn
-	s.Driver = proxy.driverName
-	s.disconnectDB = proxy.close
+	s.DSN = endpoint.DSN
+	s.Driver = endpoint.DriverName
+	s.disconnectDB = endpoint.Close
 
 	defer func() {
 		// If the user's start function ends the test, nobody will call stop.

@@ -1,4 +1,4 @@
-package idempotencytest
+package proxy
 
 import (
 	"context"
@@ -14,7 +14,7 @@ var (
 	endsTxSQL   = regexp.MustCompile(`(?i)(^|;)\s*(commit|end|rollback)( and no chain no release)?\s*(;|$)`)
 )
 
-// driverConn is a connection opened through a [proxyDriver]. All its statements pass through
+// driverConn is a connection opened through a [Driver]. All its statements pass through
 // [driverConn.intercept].
 //
 // The real connection must implement [driver.ExecerContext], [driver.ConnPrepareContext] and
@@ -23,7 +23,7 @@ var (
 type driverConn struct {
 	driver.Conn
 
-	instance *instanceConns
+	instance *Instance
 	id       int
 
 	// mu guards isClosed and status. It's also held during each use of the real connection, because
@@ -169,7 +169,7 @@ func (c *driverConn) intercept(text string, execute func() error) error {
 
 	rec.statementFinished(c.id, stmt, status, errorText)
 
-	if stmt != nil && stmt.fault == faultCrash {
+	if stmt != nil && stmt.Fault == FaultCrash {
 		rec.crashService()
 		return c.instance.closedErr
 	}
@@ -178,11 +178,11 @@ func (c *driverConn) intercept(text string, execute func() error) error {
 
 // executeLocked calls execute, unless the connection is closed or the statement is meant to fail.
 // stmt is nil if the statement isn't recorded, as during the service's startup.
-func (c *driverConn) executeLocked(stmt *statement, execute func() error) error {
+func (c *driverConn) executeLocked(stmt *Statement, execute func() error) error {
 	if c.isClosed || c.instance.isClosed.Load() {
 		return c.instance.closedErr
 	}
-	if stmt != nil && stmt.fault == faultSQLError {
+	if stmt != nil && stmt.Fault == FaultSQLError {
 		return c.instance.injectedErr
 	}
 	return execute()

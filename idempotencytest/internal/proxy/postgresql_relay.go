@@ -1,4 +1,4 @@
-package idempotencytest
+package proxy
 
 import (
 	"net"
@@ -12,12 +12,12 @@ import (
 // aborts the transaction just as a real lock timeout would.
 const pgInjectedErrorSQL = `do $$ begin raise exception 'idempotencytest: simulated database error' using errcode = 'lock_not_available'; end $$`
 
-// pgRelay forwards the traffic of one connection through a [pgProxy].
+// pgRelay forwards the traffic of one connection through a [PostgreSQL].
 //
 // A request ends with a Query or Sync message, and its response ends with ReadyForQuery. The relay
-// reports each such round trip to the recorder as one [statement].
+// reports each such round trip to the recorder as one [Statement].
 type pgRelay struct {
-	recorder *recorder
+	recorder *Recorder
 	connID   int
 	client   net.Conn
 	server   net.Conn
@@ -27,7 +27,7 @@ type pgRelay struct {
 
 	// pending lists the requests that await a response, oldest first. An entry is nil if the
 	// request isn't recorded.
-	pending []*statement
+	pending []*Statement
 }
 
 // run forwards in both directions. Whichever direction ends first closes the socket that the other
@@ -91,7 +91,7 @@ func (r *pgRelay) startStatement(text string, request []byte) ([]byte, error) {
 	r.pending = append(r.pending, stmt)
 	r.mu.Unlock()
 
-	if stmt != nil && stmt.fault == faultSQLError {
+	if stmt != nil && stmt.Fault == FaultSQLError {
 		replacement := &pgproto3.Query{String: pgInjectedErrorSQL}
 		return replacement.Encode(nil)
 	}
@@ -121,7 +121,7 @@ func (r *pgRelay) forwardResponses() {
 		}
 
 		// In a crash, the server finishes the statement but the service sees none of the response.
-		if stmt != nil && stmt.fault == faultCrash {
+		if stmt != nil && stmt.Fault == FaultCrash {
 			if !isComplete {
 				continue
 			}
@@ -147,7 +147,7 @@ func (r *pgRelay) forwardResponses() {
 
 // matchResponse returns the statement that msg responds to. If msg completes the response, the
 // statement is no longer pending.
-func (r *pgRelay) matchResponse(msg pgproto3.BackendMessage) (stmt *statement, isComplete bool) {
+func (r *pgRelay) matchResponse(msg pgproto3.BackendMessage) (stmt *Statement, isComplete bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 

@@ -1,4 +1,4 @@
-package idempotencytest
+package scratch
 
 import (
 	"context"
@@ -21,7 +21,7 @@ func TestFailedMySQLRestoreRollsBack(t *testing.T) {
 	m := server.open(t)
 	m.tables = []mysqlTable{{name: "stock", columnList: "`n`"}}
 
-	require.ErrorIs(t, m.restore(sameIDs), errUnreadableTable)
+	require.ErrorIs(t, m.Restore(SameIDs), errUnreadableTable)
 	require.Equal(t, []string{"begin", "rollback"}, server.executed)
 }
 
@@ -33,7 +33,7 @@ func TestFailedMySQLReadEndsItsSnapshot(t *testing.T) {
 	m := server.open(t)
 	m.tables = []mysqlTable{{name: "stock", columnList: "`n`"}}
 
-	_, err := m.read()
+	_, err := m.Read()
 
 	require.ErrorIs(t, err, errUnreadableTable)
 	require.Equal(t, []string{"begin Repeatable Read", "rollback"}, server.executed)
@@ -71,7 +71,7 @@ func (f *fakeMySQL) open(t *testing.T) *mysql {
 	t.Helper()
 
 	m := &mysql{ctx: t.Context(), db: sql.OpenDB(f)}
-	t.Cleanup(func() { require.NoError(t, m.close()) })
+	t.Cleanup(func() { require.NoError(t, m.Close()) })
 	return m
 }
 

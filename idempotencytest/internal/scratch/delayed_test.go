@@ -1,9 +1,11 @@
-package idempotencytest
+package scratch
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 )
 
 func TestOnlyTheLibrarysDelayedTablesAreRecognized(t *testing.T) {
@@ -18,9 +20,9 @@ func TestOnlyTheLibrarysDelayedTablesAreRecognized(t *testing.T) {
 		"mail_outbox_delayed":                    {},
 		"my_idempotency_outbox_delayed":          {},
 	} {
-		insert := statement{text: "insert into " + name + " values (1)", duringEventTx: true}
+		insert := proxy.Statement{Text: "insert into " + name + " values (1)", DuringEventTx: true}
 
 		require.Equal(t, want.holdsMessages, holdsOutboxMessages(name), name)
-		require.Equal(t, want.isDelayed, insert.delaysOutsideEventTx(), name)
+		require.Equal(t, want.isDelayed, insert.DelaysOutsideEventTx(), name)
 	}
 }

@@ -1,4 +1,4 @@
-package idempotencytest
+package scratch
 
 import (
 	"database/sql"
@@ -7,12 +7,15 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 )
 
-// snapshot holds a database's committed rows, by table name.
-type snapshot map[string]table
+// Snapshot holds a database's committed rows, by table name.
+type Snapshot map[string]Table
 
-func (s snapshot) claimCount() int {
+// ClaimCount returns the number of claims in all schemas.
+func (s Snapshot) ClaimCount() int {
 	count := 0
 	for name, t := range s {
 		if withoutSchema(name) == "idempotency_claim" {
@@ -22,9 +25,9 @@ func (s snapshot) claimCount() int {
 	return count
 }
 
-// parkedErrors returns the errors of the parked events. An event that's only waiting behind another
+// ParkedErrors returns the errors of the parked events. An event that's only waiting behind another
 // has none.
-func (s snapshot) parkedErrors() []string {
+func (s Snapshot) ParkedErrors() []string {
 	var errs []string
 	for name, t := range s {
 		if withoutSchema(name) != "idempotency_parked" {
@@ -40,8 +43,8 @@ func (s snapshot) parkedErrors() []string {
 	return errs
 }
 
-// outboxEnvelopes returns the stored form of each message in an outbox, including delayed ones.
-func (s snapshot) outboxEnvelopes() []string {
+// OutboxEnvelopes returns the stored form of each message in an outbox, including delayed ones.
+func (s Snapshot) OutboxEnvelopes() []string {
 	var envelopes []string
 	for name, t := range s {
 		if !holdsOutboxMessages(name) {
@@ -57,12 +60,12 @@ func (s snapshot) outboxEnvelopes() []string {
 
 func holdsOutboxMessages(tableName string) bool {
 	outboxName := strings.TrimSuffix(tableName, "_delayed")
-	return isLibraryTable(tableName) && strings.HasSuffix(outboxName, "outbox")
+	return proxy.IsLibraryTable(tableName) && strings.HasSuffix(outboxName, "outbox")
 }
 
 // envelopeColumn returns the index of the column that holds an outbox's messages. It's named
 // "payload" in a PostgreSQL outbox's main table and "envelope" elsewhere.
-func envelopeColumn(outbox table) int {
+func envelopeColumn(outbox Table) int {
 	return slices.IndexFunc(outbox.columns, func(name string) bool { return name == "payload" || name == "envelope" })
 }
 
@@ -70,31 +73,32 @@ func withoutSchema(tableName string) string {
 	return tableName[strings.LastIndex(tableName, ".")+1:]
 }
 
-// table is the content of one table.
-type table struct {
+// Table is the content of one table.
+type Table struct {
 	columns []string
 
-	// rows uses the text format of PostgreSQL's COPY on every database: one line per row, with tabs
+	// Rows uses the text format of PostgreSQL's COPY on every database: one line per row, with tabs
 	// between the values.
-	rows string
+	Rows string
 }
 
-func singleColumnTable(column string, values []string) table {
+// SingleColumnTable returns a table with a row for each value.
+func SingleColumnTable(column string, values []string) Table {
 	var rows strings.Builder
 	for _, value := range values {
 		rows.WriteString(encodeRow([]any{value}))
 	}
-	return table{columns: []string{column}, rows: rows.String()}
+	return Table{columns: []string{column}, Rows: rows.String()}
 }
 
-func (t table) rowCount() int {
-	return strings.Count(t.rows, "\n")
+func (t Table) rowCount() int {
+	return strings.Count(t.Rows, "\n")
 }
 
 // sortedValues returns a column's encoded values, sorted as strings.
-func (t table) sortedValues(column int) []string {
+func (t Table) sortedValues(column int) []string {
 	var values []string
-	for row := range strings.Lines(t.rows) {
+	for row := range strings.Lines(t.Rows) {
 		values = append(values, splitRow(row)[column])
 	}
 	slices.Sort(values)
@@ -160,14 +164,14 @@ func queryColumn(db rowSource, query string) ([]string, error) {
 }
 
 // queryTable returns the result of a query. If it has no rows, the table has no columns either.
-func queryTable(db rowSource, query string) (table, error) {
+func queryTable(db rowSource, query string) (Table, error) {
 	var names []string
 	var rows strings.Builder
 	err := forEachRow(db, query, func(columns []string, row []any) {
 		names = columns
 		rows.WriteString(encodeRow(row))
 	})
-	return table{columns: names, rows: rows.String()}, err
+	return Table{columns: names, Rows: rows.String()}, err
 }
 
 // forEachRow runs a query whose column types aren't known in advance, and calls fn for each row.

@@ -1,4 +1,4 @@
-package idempotencytest
+package scratch
 
 // pgListDatabasesSQL lists the databases that this role has created for earlier tests. With a
 // random order, parallel tests don't all try the same database first.

@@ -1,4 +1,4 @@
-package idempotencytest
+package scratch
 
 import (
 	"context"
@@ -8,10 +8,12 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 )
 
 const (
-	// mysqlSessionOptions configures the test's own connection. The options let restore insert rows
+	// mysqlSessionOptions configures the test's own connection. The options let Restore insert rows
 	// in any order and keep IDs that are zero, and keep long lists of columns from being truncated.
 	mysqlSessionOptions = "&foreign_key_checks=0&group_concat_max_len=1000000&sql_mode='NO_AUTO_VALUE_ON_ZERO'"
 
@@ -25,7 +27,7 @@ const (
 // doesn't use.
 var mysqlDSN = regexp.MustCompile(`^(?P<server>(?:.*@)?(?:tcp|unix)\(.*?\)/)[^?]*\??(?P<options>.*)$`)
 
-// mysql is a [database] on the user's MySQL or MariaDB server, where it stays for later tests. It
+// mysql is a [Database] on the user's MySQL or MariaDB server, where it stays for later tests. It
 // relies on the user's test to import the driver.
 type mysql struct {
 	ctx context.Context //nolint:containedctx // The value lives for one test.
@@ -40,12 +42,12 @@ type mysql struct {
 	// name is the name of the reserved database.
 	name string
 
-	// instances lists the instances of the service, for close to unregister.
-	instances []*instanceConns
+	// instances lists the instances of the service, for Close to unregister.
+	instances []*proxy.Instance
 
-	// tables and saved are set by save.
+	// tables and saved are set by Save.
 	tables []mysqlTable
-	saved  snapshot
+	saved  Snapshot
 }
 
 // openMySQL connects to the server and reserves a database. The caller must have checked that dsn
@@ -94,25 +96,25 @@ func (m *mysql) reserve() error {
 	return m.exec("drop database if exists "+m.name, "create database "+m.name, "use "+m.name)
 }
 
-func (m *mysql) startProxy(rec *recorder) (endpoint, error) {
-	proxy, err := proxyDriverFor("mysql", splitMySQLDSN)
+func (m *mysql) StartProxy(rec *proxy.Recorder) (Endpoint, error) {
+	wrapper, err := proxy.DriverFor("mysql", splitMySQLDSN)
 	if err != nil {
-		return endpoint{}, err
+		return Endpoint{}, err
 	}
 
 	// The leading letter keeps the server from reading an ID such as 7E763 as a number.
 	instanceID := "s" + rand.Text()
-	instance := proxy.addInstance(instanceID, rec, errMySQLLockTimeout, errMySQLConnectionKilled)
+	instance := wrapper.AddInstance(instanceID, rec, errMySQLLockTimeout, errMySQLConnectionKilled)
 	m.instances = append(m.instances, instance)
 
-	return endpoint{
-		dsn:        m.server + m.name + "?" + m.options + mysqlInstanceOption + instanceID,
-		driverName: proxyDriverPrefix + "mysql",
-		close:      instance.close,
+	return Endpoint{
+		DSN:        m.server + m.name + "?" + m.options + mysqlInstanceOption + instanceID,
+		DriverName: proxy.DriverPrefix + "mysql",
+		Close:      instance.Close,
 	}, nil
 }
 
-// splitMySQLDSN is the [splitDSNFunc] for MySQL. It keeps any options that the service has
+// splitMySQLDSN is the [proxy.SplitDSNFunc] for MySQL. It keeps any options that the service has
 // appended.
 func splitMySQLDSN(dsn string) (instanceID, realDSN string) {
 	realDSN, rest, _ := strings.Cut(dsn, mysqlInstanceOption)
@@ -123,23 +125,23 @@ func splitMySQLDSN(dsn string) (instanceID, realDSN string) {
 	return instanceID, realDSN
 }
 
-// sessionLeaks finds nothing, because seeing other sessions' locks takes extra privileges.
-func (m *mysql) sessionLeaks() ([]string, error) {
+// SessionLeaks finds nothing, because seeing other sessions' locks takes extra privileges.
+func (m *mysql) SessionLeaks() ([]string, error) {
 	return nil, nil
 }
 
-// isWaitingForLock has to guess, because seeing lock waits takes extra privileges.
-func (m *mysql) isWaitingForLock(hasSlowStatement bool) bool {
+// IsWaitingForLock has to guess, because seeing lock waits takes extra privileges.
+func (m *mysql) IsWaitingForLock(hasSlowStatement bool) bool {
 	return hasSlowStatement
 }
 
-func (m *mysql) hasSingleWriter() bool {
+func (m *mysql) HasSingleWriter() bool {
 	return false
 }
 
-func (m *mysql) close() error {
+func (m *mysql) Close() error {
 	for _, instance := range m.instances {
-		instance.unregister()
+		instance.Unregister()
 	}
 	return m.db.Close()
 }

@@ -1,4 +1,4 @@
-package idempotencytest
+package proxy
 
 import (
 	"database/sql"
@@ -8,38 +8,38 @@ import (
 	"sync/atomic"
 )
 
-// proxyDriverPrefix, followed by a real driver's name, is the name under which its proxy is
+// DriverPrefix, followed by a real driver's name, is the name under which its proxy is
 // registered.
-const proxyDriverPrefix = "idempotencytest-"
+const DriverPrefix = "idempotencytest-"
 
 // proxyDrivers maps the names of real drivers to their proxies. It's global because [sql.Register]
 // accepts each name only once per process.
 var (
 	proxyDriversMu sync.Mutex
-	proxyDrivers   = make(map[string]*proxyDriver)
+	proxyDrivers   = make(map[string]*Driver)
 )
 
-// proxyDriver is the database/sql driver that a service uses for MySQL and SQLite. It wraps the
+// Driver is the database/sql driver that a service uses for MySQL and SQLite. It wraps the
 // real driver to record statements and inject faults, and requires that driver to implement the
 // context-aware interfaces.
 //
 // All tests in the process share the proxy, so the DSN says which instance of which service is
 // connecting.
-type proxyDriver struct {
+type Driver struct {
 	driver.Driver
 
-	splitDSN splitDSNFunc
+	splitDSN SplitDSNFunc
 
-	// instances maps each instance's ID to its *instanceConns.
+	// instances maps each instance's ID to its *Instance.
 	instances sync.Map
 }
 
-// splitDSNFunc splits the DSN that a service connects with into the instance's ID and the DSN for
+// SplitDSNFunc splits the DSN that a service connects with into the instance's ID and the DSN for
 // the real driver.
-type splitDSNFunc func(dsn string) (instanceID, realDSN string)
+type SplitDSNFunc func(dsn string) (instanceID, realDSN string)
 
-// proxyDriverFor returns the proxy for a real driver, and registers the proxy on first use.
-func proxyDriverFor(driverName string, splitDSN splitDSNFunc) (*proxyDriver, error) {
+// DriverFor returns the proxy for a real driver, and registers the proxy on first use.
+func DriverFor(driverName string, splitDSN SplitDSNFunc) (*Driver, error) {
 	proxyDriversMu.Lock()
 	defer proxyDriversMu.Unlock()
 
@@ -53,27 +53,27 @@ func proxyDriverFor(driverName string, splitDSN splitDSNFunc) (*proxyDriver, err
 		return nil, err
 	}
 
-	proxy := &proxyDriver{Driver: db.Driver(), splitDSN: splitDSN}
+	proxy := &Driver{Driver: db.Driver(), splitDSN: splitDSN}
 	proxyDrivers[driverName] = proxy
-	sql.Register(proxyDriverPrefix+driverName, proxy)
+	sql.Register(DriverPrefix+driverName, proxy)
 
 	return proxy, db.Close()
 }
 
-// addInstance allows a new instance of a service to connect.
-func (p *proxyDriver) addInstance(id string, rec *recorder, injectedErr, closedErr error) *instanceConns {
-	instance := &instanceConns{
+// AddInstance allows a new instance of a service to connect.
+func (p *Driver) AddInstance(id string, rec *Recorder, injectedErr, closedErr error) *Instance {
+	instance := &Instance{
 		recorder:    rec,
 		injectedErr: injectedErr,
 		closedErr:   closedErr,
-		unregister:  func() { p.instances.Delete(id) },
+		Unregister:  func() { p.instances.Delete(id) },
 	}
 	p.instances.Store(id, instance)
 	return instance
 }
 
 // Open implements [driver.Driver].
-func (p *proxyDriver) Open(dsn string) (driver.Conn, error) {
+func (p *Driver) Open(dsn string) (driver.Conn, error) {
 	instanceID, realDSN := p.splitDSN(dsn)
 
 	instance, ok := p.instances.Load(instanceID)
@@ -82,27 +82,27 @@ func (p *proxyDriver) Open(dsn string) (driver.Conn, error) {
 			"open the database with sql.Open(s.Driver, s.DSN)")
 	}
 
-	return instance.(*instanceConns).connect(func() (driver.Conn, error) {
+	return instance.(*Instance).connect(func() (driver.Conn, error) {
 		return p.Driver.Open(realDSN)
 	})
 }
 
-// instanceConns tracks the connections of one instance of a service, so that a crash can close them
+// Instance tracks the connections of one instance of a service, so that a crash can close them
 // all.
-type instanceConns struct {
-	recorder *recorder
+type Instance struct {
+	recorder *Recorder
 
-	// injectedErr is what a statement returns for [faultSQLError].
+	// injectedErr is what a statement returns for [FaultSQLError].
 	injectedErr error
 
 	// closedErr is what every statement returns after a crash.
 	closedErr error
 
-	// unregister removes the instance from its [proxyDriver] at the end of the test. It's separate
-	// from close, because a crashed instance that reconnects has to get closedErr.
-	unregister func()
+	// Unregister removes the instance from its [Driver] at the end of the test. It's separate
+	// from Close, because a crashed instance that reconnects has to get closedErr.
+	Unregister func()
 
-	// isClosed is atomic because statements read it while close holds mu and waits for them.
+	// isClosed is atomic because statements read it while Close holds mu and waits for them.
 	isClosed atomic.Bool
 
 	// mu guards lastConnID and conns.
@@ -112,7 +112,7 @@ type instanceConns struct {
 }
 
 // connect wraps the real connection that open returns, unless the instance has crashed or stopped.
-func (ic *instanceConns) connect(open func() (driver.Conn, error)) (driver.Conn, error) {
+func (ic *Instance) connect(open func() (driver.Conn, error)) (driver.Conn, error) {
 	ic.mu.Lock()
 	defer ic.mu.Unlock()
 
@@ -134,8 +134,8 @@ func (ic *instanceConns) connect(open func() (driver.Conn, error)) (driver.Conn,
 	return conn, nil
 }
 
-// close drops all connections and refuses new ones.
-func (ic *instanceConns) close() {
+// Close drops all connections and refuses new ones.
+func (ic *Instance) Close() {
 	ic.mu.Lock()
 	defer ic.mu.Unlock()
 

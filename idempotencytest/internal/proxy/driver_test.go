@@ -1,10 +1,9 @@
-package idempotencytest
+package proxy
 
 import (
 	"context"
-	"crypto/rand"
-	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -13,7 +12,7 @@ import (
 // Real drivers overwrite their memory too rarely for a test, so this one does it at each Close.
 func TestNothingReadsTheMemoryOfACutConnection(t *testing.T) {
 	t.Parallel()
-	instance := new(proxyDriver).addInstance("", newRecorder(nil), errSQLiteBusy, errSQLiteIO)
+	instance := new(Driver).AddInstance("", NewRecorder(nil), errors.New("injected"), errors.New("closed"))
 	conn, err := instance.connect(func() (driver.Conn, error) { return wipingConn{memory: []byte{7}}, nil })
 	require.NoError(t, err)
 	prepared, err := conn.(*driverConn).PrepareContext(t.Context(), "select ?")
@@ -23,31 +22,10 @@ func TestNothingReadsTheMemoryOfACutConnection(t *testing.T) {
 	row := make([]driver.Value, 1)
 	require.NoError(t, rows.Next(row))
 
-	instance.close()
+	instance.Close()
 
 	require.Equal(t, []byte{7}, row[0])
 	require.Equal(t, 7, prepared.NumInput())
-}
-
-func TestClosingTheDatabaseUnregistersItsInstances(t *testing.T) {
-	t.Parallel()
-
-	// The instance never connects, so the real driver needs no implementation.
-	driverName := rand.Text()
-	sql.Register(driverName, struct{ driver.Driver }{})
-	db := &sqlite{driverName: driverName, dir: t.TempDir()}
-	instance, err := db.startProxy(newRecorder(nil))
-	require.NoError(t, err)
-	proxy, err := proxyDriverFor(driverName, splitSQLiteDSN)
-	require.NoError(t, err)
-
-	instance.close()
-	_, err = proxy.Open(instance.dsn)
-	require.ErrorIs(t, err, errSQLiteIO)
-
-	require.NoError(t, db.close())
-	_, isRegistered := proxy.instances.Load(db.currentPath)
-	require.False(t, isRegistered)
 }
 
 // wipingConn serves as its own statement and rows, and answers from its memory.

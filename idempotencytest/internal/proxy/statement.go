@@ -1,4 +1,4 @@
-package idempotencytest
+package proxy
 
 import (
 	"regexp"
@@ -43,80 +43,80 @@ var (
 	writingSQL = regexp.MustCompile(`(?i)\b(insert|update|delete|merge|replace)\b`)
 )
 
-// statement is the SQL that a service sends in one round trip, which may be several commands.
-type statement struct {
+// Statement is the SQL that a service sends in one round trip, which may be several commands.
+type Statement struct {
 	connID int
-	text   string
+	Text   string
 
-	// inHandler is true if any handler was running at the time.
-	inHandler bool
+	// InHandler is true if any handler was running at the time.
+	InHandler bool
 
-	// inEventTx is true if the statement ran in an event's transaction, meaning one that has
+	// InEventTx is true if the statement ran in an event's transaction, meaning one that has
 	// inserted a claim.
-	inEventTx bool
+	InEventTx bool
 
-	// duringEventTx is true if an event's transaction was open on any connection at the time.
-	duringEventTx bool
+	// DuringEventTx is true if an event's transaction was open on any connection at the time.
+	DuringEventTx bool
 
-	// endedEventTx is true if the statement committed or rolled back an event's transaction.
-	endedEventTx bool
+	// EndedEventTx is true if the statement committed or rolled back an event's transaction.
+	EndedEventTx bool
 
-	// position is zero if the statement isn't worth a fault, because a crash after it would leave
+	// Position is zero if the statement isn't worth a fault, because a crash after it would leave
 	// the same state as a crash before it.
-	position position
+	Position Position
 
-	// errorText is empty unless the statement failed.
-	errorText string
+	// ErrorText is empty unless the statement failed.
+	ErrorText string
 
-	// fault is the fault that was injected at this statement, if any.
-	fault faultKind
+	// Fault is the fault that was injected at this statement, if any.
+	Fault FaultKind
 }
 
 // accessesServiceData reports whether the statement may read or write the service's rows, as
 // opposed to controlling the session or doing the library's bookkeeping.
-func (s statement) accessesServiceData() bool {
-	isControl := controlSQL.MatchString(s.text)
+func (s Statement) accessesServiceData() bool {
+	isControl := controlSQL.MatchString(s.Text)
 
 	// The library sends nothing of its own accord while a handler has the transaction, so table
 	// names don't matter here. A read or write may still follow a SET or hide inside a DO block.
-	if s.inHandler && s.inEventTx {
-		return !isControl || s.mayRead() || writingSQL.MatchString(s.text)
+	if s.InHandler && s.InEventTx {
+		return !isControl || s.MayRead() || writingSQL.MatchString(s.Text)
 	}
-	return !isControl && !librarySQL.MatchString(s.text)
+	return !isControl && !librarySQL.MatchString(s.Text)
 }
 
-// writesOutsideEventTx reports whether the statement may be a write that no claim protects.
-func (s statement) writesOutsideEventTx() bool {
-	return !s.inEventTx && s.accessesServiceData() && !selectSQL.MatchString(s.text)
+// WritesOutsideEventTx reports whether the statement may be a write that no claim protects.
+func (s Statement) WritesOutsideEventTx() bool {
+	return !s.InEventTx && s.accessesServiceData() && !selectSQL.MatchString(s.Text)
 }
 
-// delaysOutsideEventTx reports whether the statement stores a delayed message that would survive
+// DelaysOutsideEventTx reports whether the statement stores a delayed message that would survive
 // the rollback of the event in progress.
-func (s statement) delaysOutsideEventTx() bool {
-	return s.duringEventTx && !s.inEventTx && delaySQL.MatchString(s.text)
+func (s Statement) DelaysOutsideEventTx() bool {
+	return s.DuringEventTx && !s.InEventTx && delaySQL.MatchString(s.Text)
 }
 
-// isFaultTarget reports whether a later run can inject a fault at the statement.
-func (s statement) isFaultTarget() bool {
-	return s.position != (position{})
+// IsFaultTarget reports whether a later run can inject a fault at the statement.
+func (s Statement) IsFaultTarget() bool {
+	return s.Position != (Position{})
 }
 
-// mayRead reports whether the statement may read rows, even if it's a write.
-func (s statement) mayRead() bool {
-	return readingSQL.MatchString(s.text)
+// MayRead reports whether the statement may read rows, even if it's a write.
+func (s Statement) MayRead() bool {
+	return readingSQL.MatchString(s.Text)
 }
 
-func (s statement) isCommit() bool {
-	return commitSQL.MatchString(s.text)
+func (s Statement) isCommit() bool {
+	return commitSQL.MatchString(s.Text)
 }
 
-// failedByItself reports whether the statement failed without an injected fault.
-func (s statement) failedByItself() bool {
-	return s.errorText != "" && s.fault == faultNone
+// FailedByItself reports whether the statement failed without an injected fault.
+func (s Statement) FailedByItself() bool {
+	return s.ErrorText != "" && s.Fault == FaultNone
 }
 
-// summary returns a short form of the statement for findings and logs.
-func (s statement) summary() string {
+// Summary returns a short form of the statement for findings and logs.
+func (s Statement) Summary() string {
 	const (
 		maxLength = 100
 		ellipsis  = "..."
@@ -125,12 +125,13 @@ func (s statement) summary() string {
 	if s.isCommit() {
 		return "COMMIT"
 	}
-	if len(s.text) <= maxLength {
-		return s.text
+	if len(s.Text) <= maxLength {
+		return s.Text
 	}
-	return strings.ToValidUTF8(s.text[:maxLength-len(ellipsis)], "") + ellipsis
+	return strings.ToValidUTF8(s.Text[:maxLength-len(ellipsis)], "") + ellipsis
 }
 
-func isLibraryTable(name string) bool {
+// IsLibraryTable reports whether a table belongs to the library rather than to the service.
+func IsLibraryTable(name string) bool {
 	return libraryTableName.MatchString(name)
 }

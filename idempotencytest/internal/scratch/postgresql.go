@@ -1,4 +1,4 @@
-package idempotencytest
+package scratch
 
 import (
 	"context"
@@ -9,11 +9,13 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 )
 
 var errInUse = errors.New("the database is in use by another test")
 
-// postgresql is a [database] on the user's PostgreSQL server. DROP DATABASE takes seconds on a busy
+// postgresql is a [Database] on the user's PostgreSQL server. DROP DATABASE takes seconds on a busy
 // server, so the database stays there for later tests to empty and reuse.
 type postgresql struct {
 	ctx context.Context //nolint:containedctx // The value lives for one test.
@@ -27,9 +29,9 @@ type postgresql struct {
 	// serviceParams holds the parameters from the user's connection string.
 	serviceParams map[string]string
 
-	// The remaining fields are set by save. savedChecksums has the same order as tables.
+	// The remaining fields are set by Save. savedChecksums has the same order as tables.
 	tables         []pgTable
-	saved          snapshot
+	saved          Snapshot
 	savedChecksums []string
 
 	// resetSequencesSQL sets each sequence to its saved value plus the placeholder {step}.
@@ -135,10 +137,10 @@ func (p *postgresql) lockAndEmpty(conn *pgx.Conn) error {
 	return err
 }
 
-func (p *postgresql) startProxy(rec *recorder) (endpoint, error) {
-	proxy, err := startPGProxy(p.proxyConfig, rec)
+func (p *postgresql) StartProxy(rec *proxy.Recorder) (Endpoint, error) {
+	server, err := proxy.StartPostgreSQL(p.proxyConfig, rec)
 	if err != nil {
-		return endpoint{}, err
+		return Endpoint{}, err
 	}
 
 	query := url.Values{"sslmode": {"disable"}}
@@ -152,14 +154,14 @@ func (p *postgresql) startProxy(rec *recorder) (endpoint, error) {
 	dsn := url.URL{
 		Scheme:   "postgres",
 		User:     url.User(p.proxyConfig.User),
-		Host:     proxy.listener.Addr().String(),
+		Host:     server.Addr(),
 		Path:     "/" + p.proxyConfig.Database,
 		RawQuery: rawQuery,
 	}
-	return endpoint{dsn: dsn.String(), close: proxy.close}, nil
+	return Endpoint{DSN: dsn.String(), Close: server.Close}, nil
 }
 
-func (p *postgresql) sessionLeaks() ([]string, error) {
+func (p *postgresql) SessionLeaks() ([]string, error) {
 	rows, _ := p.conn.Query(p.ctx, pgSessionLeaksSQL) // CollectRows returns the error.
 	leaks, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if err != nil {
@@ -170,18 +172,18 @@ func (p *postgresql) sessionLeaks() ([]string, error) {
 	return leaks, nil
 }
 
-// isWaitingForLock asks the server, so it doesn't need the caller's hint about slow statements.
-func (p *postgresql) isWaitingForLock(bool) bool {
+// IsWaitingForLock asks the server, so it doesn't need the caller's hint about slow statements.
+func (p *postgresql) IsWaitingForLock(bool) bool {
 	// The caller polls, so an error just counts as "not yet".
 	var isWaiting bool
 	_ = p.conn.QueryRow(p.ctx, pgIsWaitingForLockSQL).Scan(&isWaiting)
 	return isWaiting
 }
 
-func (p *postgresql) hasSingleWriter() bool {
+func (p *postgresql) HasSingleWriter() bool {
 	return false
 }
 
-func (p *postgresql) close() error {
+func (p *postgresql) Close() error {
 	return p.conn.Close(p.ctx)
 }

@@ -1,4 +1,4 @@
-package idempotencytest
+package scratch
 
 import (
 	"slices"
@@ -6,19 +6,19 @@ import (
 	"time"
 )
 
-// counterStepLimit separates in-memory counters from the database's own. With [advancedIDs],
+// counterStepLimit separates in-memory counters from the database's own. With [AdvancedIDs],
 // sequences and auto-increment columns skip more IDs than this.
 const counterStepLimit = 1000
 
-// counterStep describes a column whose value grew slightly from one run to the next.
-type counterStep struct {
-	column string
-	from   int64
-	to     int64
+// CounterStep describes a column whose value grew slightly from one run to the next.
+type CounterStep struct {
+	Column string
+	From   int64
+	To     int64
 }
 
-// findCounterStep returns the first column that grew like a counter, or nil if none did.
-func (ignored ignoreList) findCounterStep(before, after snapshot) *counterStep {
+// FindCounterStep returns the first column that grew like a counter, or nil if none did.
+func (ignored IgnoreList) FindCounterStep(before, after Snapshot) *CounterStep {
 	for name, column := range changedColumns(before, after) {
 		if ignored.coversColumn(name, column) {
 			continue
@@ -35,7 +35,7 @@ func (ignored ignoreList) findCounterStep(before, after snapshot) *counterStep {
 		}
 
 		if to > from && to-from < counterStepLimit {
-			return &counterStep{column: name + "." + column, from: from, to: to}
+			return &CounterStep{Column: name + "." + column, From: from, To: to}
 		}
 	}
 	return nil

@@ -1,4 +1,4 @@
-package idempotencytest
+package proxy
 
 import (
 	"context"
@@ -12,41 +12,47 @@ import (
 // pgConnectionFailure is the SQLSTATE for connection_failure.
 const pgConnectionFailure = "08006"
 
-// pgProxy is a TCP proxy between one instance of the service and PostgreSQL. It speaks the wire
+// PostgreSQL is a TCP proxy between one instance of the service and PostgreSQL. It speaks the wire
 // protocol, so it can record statements and inject faults whichever driver the service uses. It
 // also logs in on the service's behalf, so the service needs neither a password nor TLS.
 //
 // After an I/O error, the proxy just closes the connection, and leaves the reporting to the
 // service's driver.
-type pgProxy struct {
+type PostgreSQL struct {
 	listener net.Listener
 	config   *pgconn.Config
-	recorder *recorder
+	recorder *Recorder
 
 	ctx    context.Context //nolint:containedctx // Canceling it closes all connections.
 	cancel context.CancelFunc
 }
 
-func startPGProxy(config *pgconn.Config, rec *recorder) (*pgProxy, error) {
+// StartPostgreSQL starts a proxy on a local port for the database that config names.
+func StartPostgreSQL(config *pgconn.Config, rec *Recorder) (*PostgreSQL, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
 
-	p := &pgProxy{listener: listener, config: config, recorder: rec}
+	p := &PostgreSQL{listener: listener, config: config, recorder: rec}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	go p.acceptLoop()
 	return p, nil
 }
 
-// close drops all connections. It can't wait for the proxy's goroutines, because a simulated crash
+// Addr returns the host and port for the service to connect to.
+func (p *PostgreSQL) Addr() string {
+	return p.listener.Addr().String()
+}
+
+// Close drops all connections. It can't wait for the proxy's goroutines, because a simulated crash
 // calls it from one of them.
-func (p *pgProxy) close() {
+func (p *PostgreSQL) Close() {
 	_ = p.listener.Close()
 	p.cancel()
 }
 
-func (p *pgProxy) acceptLoop() {
+func (p *PostgreSQL) acceptLoop() {
 	for connID := 1; ; connID++ {
 		client, err := p.listener.Accept()
 		if err != nil {
@@ -57,7 +63,7 @@ func (p *pgProxy) acceptLoop() {
 }
 
 // serve handles one of the service's connections until either side or the proxy is closed.
-func (p *pgProxy) serve(connID int, client net.Conn) {
+func (p *PostgreSQL) serve(connID int, client net.Conn) {
 	closeClient := p.closeWithProxy(client)
 	defer closeClient()
 
@@ -91,7 +97,7 @@ func (p *pgProxy) serve(connID int, client net.Conn) {
 
 // closeWithProxy arranges for conn to be closed when the proxy is. The returned function closes it
 // sooner.
-func (p *pgProxy) closeWithProxy(conn net.Conn) func() {
+func (p *PostgreSQL) closeWithProxy(conn net.Conn) func() {
 	stop := context.AfterFunc(p.ctx, func() { _ = conn.Close() })
 	return func() {
 		stop()
@@ -100,7 +106,7 @@ func (p *pgProxy) closeWithProxy(conn net.Conn) func() {
 }
 
 // logIn connects to the server, completes the client's handshake and returns the server's socket.
-func (p *pgProxy) logIn(connID int, backend *pgproto3.Backend, params map[string]string) (net.Conn, error) {
+func (p *PostgreSQL) logIn(connID int, backend *pgproto3.Backend, params map[string]string) (net.Conn, error) {
 	conn, err := p.connect(params)
 	if err != nil {
 		backend.Send(loginErrorResponse(err))
@@ -123,7 +129,7 @@ func (p *pgProxy) logIn(connID int, backend *pgproto3.Backend, params map[string
 }
 
 // connect opens a connection with the client's startup parameters, and prepares it for hijacking.
-func (p *pgProxy) connect(params map[string]string) (*pgconn.PgConn, error) {
+func (p *PostgreSQL) connect(params map[string]string) (*pgconn.PgConn, error) {
 	config := p.config.Copy()
 	for name, value := range params {
 		if name != "user" && name != "database" {

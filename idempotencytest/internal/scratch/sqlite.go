@@ -1,4 +1,4 @@
-package idempotencytest
+package scratch
 
 import (
 	"database/sql"
@@ -8,17 +8,19 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 )
 
-// sqlite is a [database] in a temporary directory. Each instance of the service gets its own copy
+// sqlite is a [Database] in a temporary directory. Each instance of the service gets its own copy
 // of the previous instance's files, in the state that a crash would leave them. Saving and
 // restoring therefore only have to choose which file is copied next.
 type sqlite struct {
 	driverName string
 	dir        string
 
-	// instances lists the instances of the service, for close to unregister.
-	instances []*instanceConns
+	// instances lists the instances of the service, for Close to unregister.
+	instances []*proxy.Instance
 
 	// fileCount gives each file a new name.
 	fileCount int
@@ -30,32 +32,32 @@ type sqlite struct {
 	currentPath string
 
 	// pendingIDs is applied to the next copy, since the saved file mustn't change.
-	pendingIDs idMode
+	pendingIDs IDMode
 }
 
-func (s *sqlite) startProxy(rec *recorder) (endpoint, error) {
-	proxy, err := proxyDriverFor(s.driverName, splitSQLiteDSN)
+func (s *sqlite) StartProxy(rec *proxy.Recorder) (Endpoint, error) {
+	wrapper, err := proxy.DriverFor(s.driverName, splitSQLiteDSN)
 	if err != nil {
-		return endpoint{}, err
+		return Endpoint{}, err
 	}
 
 	if err := s.switchToNewFile(); err != nil {
-		return endpoint{}, err
+		return Endpoint{}, err
 	}
-	if s.pendingIDs == advancedIDs {
-		s.pendingIDs = sameIDs
+	if s.pendingIDs == AdvancedIDs {
+		s.pendingIDs = SameIDs
 		if err := s.advanceIDs(); err != nil {
-			return endpoint{}, err
+			return Endpoint{}, err
 		}
 	}
 
-	instance := proxy.addInstance(s.escapedPath(), rec, errSQLiteBusy, errSQLiteIO)
+	instance := wrapper.AddInstance(s.escapedPath(), rec, errSQLiteBusy, errSQLiteIO)
 	s.instances = append(s.instances, instance)
 
-	return endpoint{
-		dsn:        "file:" + s.escapedPath(),
-		driverName: proxyDriverPrefix + s.driverName,
-		close:      instance.close,
+	return Endpoint{
+		DSN:        "file:" + s.escapedPath(),
+		DriverName: proxy.DriverPrefix + s.driverName,
+		Close:      instance.Close,
 	}, nil
 }
 
@@ -65,7 +67,8 @@ func (s *sqlite) escapedPath() string {
 	return strings.NewReplacer("%", "%25", "#", "%23", "?", "%3F").Replace(s.currentPath)
 }
 
-// splitSQLiteDSN is the [splitDSNFunc] for SQLite, where the file's path identifies the instance.
+// splitSQLiteDSN is the [proxy.SplitDSNFunc] for SQLite, where the file's path identifies
+// the instance.
 func splitSQLiteDSN(dsn string) (instanceID, realDSN string) {
 	path, _, _ := strings.Cut(strings.TrimPrefix(dsn, "file:"), "?")
 	return path, dsn
@@ -118,19 +121,19 @@ func (s *sqlite) advanceIDs() error {
 	return db.Close()
 }
 
-func (s *sqlite) save() error {
+func (s *sqlite) Save() error {
 	s.savedPath = s.currentPath
 	return nil
 }
 
-func (s *sqlite) restore(ids idMode) error {
+func (s *sqlite) Restore(ids IDMode) error {
 	s.currentPath = s.savedPath
 	s.pendingIDs = ids
 	return nil
 }
 
-// read carries on after an error, and reports all errors together.
-func (s *sqlite) read() (snapshot, error) {
+// Read carries on after an error, and reports all errors together.
+func (s *sqlite) Read() (Snapshot, error) {
 	db, err := s.connect()
 	if err != nil {
 		return nil, err
@@ -144,7 +147,7 @@ func (s *sqlite) read() (snapshot, error) {
 	names, err := queryColumn(tx, "select name from sqlite_master where type = 'table' and name not like 'sqlite_%'")
 	errs := []error{err}
 
-	tables := make(snapshot)
+	tables := make(Snapshot)
 	for _, name := range names {
 		tables[name], err = queryTable(tx, `select * from "`+name+`"`)
 		errs = append(errs, err)
@@ -169,23 +172,23 @@ func (s *sqlite) connect() (*sql.DB, error) {
 	return db, nil
 }
 
-// sessionLeaks finds nothing, since there's no server with sessions to inspect.
-func (s *sqlite) sessionLeaks() ([]string, error) {
+// SessionLeaks finds nothing, since there's no server with sessions to inspect.
+func (s *sqlite) SessionLeaks() ([]string, error) {
 	return nil, nil
 }
 
-// isWaitingForLock is only needed for races, which a single writer rules out.
-func (s *sqlite) isWaitingForLock(bool) bool {
+// IsWaitingForLock is only needed for races, which a single writer rules out.
+func (s *sqlite) IsWaitingForLock(bool) bool {
 	return false
 }
 
-func (s *sqlite) hasSingleWriter() bool {
+func (s *sqlite) HasSingleWriter() bool {
 	return true
 }
 
-func (s *sqlite) close() error {
+func (s *sqlite) Close() error {
 	for _, instance := range s.instances {
-		instance.unregister()
+		instance.Unregister()
 	}
 	return nil
 }

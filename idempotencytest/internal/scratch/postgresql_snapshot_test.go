@@ -1,4 +1,4 @@
-package idempotencytest
+package scratch
 
 import (
 	"context"
@@ -27,21 +27,21 @@ func TestPostgreSQLReadSeesOneMoment(t *testing.T) {
 	conn, err := pgx.ConnectConfig(ctx, config)
 	require.NoError(t, err)
 	p := &postgresql{ctx: ctx, conn: conn, tables: []pgTable{{QuotedName: table, Name: "reminder"}}}
-	defer func() { require.NoError(t, p.close()) }()
+	defer func() { require.NoError(t, p.Close()) }()
 
 	for _, want := range []string{"7\n", ""} {
-		tables, err := p.read()
+		tables, err := p.Read()
 		require.NoError(t, err)
-		require.Equal(t, want, tables["reminder"].rows)
+		require.Equal(t, want, tables["reminder"].Rows)
 	}
 
 	// A read that fails must not pass for empty tables.
 	p.tables[0].QuotedName = "missing_table"
-	_, err = p.read()
+	_, err = p.Read()
 	require.ErrorContains(t, err, "missing_table")
 
 	require.NoError(t, conn.Close(ctx))
-	_, err = p.read()
+	_, err = p.Read()
 	require.ErrorContains(t, err, "conn closed")
 }
 

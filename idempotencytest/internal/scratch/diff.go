@@ -1,4 +1,4 @@
-package idempotencytest
+package scratch
 
 import (
 	"cmp"
@@ -7,34 +7,37 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 )
 
-// ignoreList is a set of tables, columns ("table.column") and payload fields ("topic:orders.id").
+// IgnoreList is a set of tables, columns ("table.column") and payload fields ("topic:orders.id").
 // Its methods compare the outcomes of runs while leaving those out. The library's own tables are
 // never compared.
-type ignoreList map[string]bool
+type IgnoreList map[string]bool
 
-func (ignored ignoreList) sameTables(want, got snapshot) bool {
-	return len(ignored.diffTables(want, got)) == 0
+// SameTables reports whether [IgnoreList.DiffTables] finds no difference.
+func (ignored IgnoreList) SameTables(want, got Snapshot) bool {
+	return len(ignored.DiffTables(want, got)) == 0
 }
 
-// diffTables returns a difference for each table whose rows don't match, regardless of their order.
-func (ignored ignoreList) diffTables(want, got snapshot) []difference {
-	var diffs []difference
+// DiffTables returns a difference for each table whose rows don't match, regardless of their order.
+func (ignored IgnoreList) DiffTables(want, got Snapshot) []Difference {
+	var diffs []Difference
 	for _, name := range slices.Sorted(maps.Keys(got)) {
-		if ignored[name] || isLibraryTable(name) || want[name].rows == got[name].rows {
+		if ignored[name] || proxy.IsLibraryTable(name) || want[name].Rows == got[name].Rows {
 			continue
 		}
 
 		diff := ignored.diffRows(name, want[name], got[name])
-		if len(diff.missing) > 0 || len(diff.extra) > 0 {
+		if len(diff.Missing) > 0 || len(diff.Extra) > 0 {
 			diffs = append(diffs, diff)
 		}
 	}
 	return diffs
 }
 
-func (ignored ignoreList) diffRows(tableName string, want, got table) difference {
+func (ignored IgnoreList) diffRows(tableName string, want, got Table) Difference {
 	// Rows needn't be unique, so count how many more times each one occurs in got than in want.
 	surplus := make(map[string]int)
 	for _, row := range ignored.formatRows(tableName, want) {
@@ -44,23 +47,23 @@ func (ignored ignoreList) diffRows(tableName string, want, got table) difference
 		surplus[row]++
 	}
 
-	diff := difference{name: tableName}
+	diff := Difference{Name: tableName}
 	for _, row := range slices.Sorted(maps.Keys(surplus)) {
 		if n := surplus[row]; n > 0 {
-			diff.extra = append(diff.extra, slices.Repeat([]string{row}, n)...)
+			diff.Extra = append(diff.Extra, slices.Repeat([]string{row}, n)...)
 		} else if n < 0 {
-			diff.missing = append(diff.missing, slices.Repeat([]string{row}, -n)...)
+			diff.Missing = append(diff.Missing, slices.Repeat([]string{row}, -n)...)
 		}
 	}
 	return diff
 }
 
 // formatRows returns each row in the form "n=100 sku=A", without the ignored columns.
-func (ignored ignoreList) formatRows(tableName string, t table) []string {
+func (ignored IgnoreList) formatRows(tableName string, t Table) []string {
 	const allColumnsIgnored = "(a row)"
 
 	var rows []string
-	for row := range strings.Lines(t.rows) {
+	for row := range strings.Lines(t.Rows) {
 		var fields []string
 		for i, value := range splitRow(row) {
 			column := t.columns[i]
@@ -80,16 +83,16 @@ func (ignored ignoreList) formatRows(tableName string, t table) []string {
 }
 
 // coversColumn reports whether the column is ignored, either by itself or with its whole table.
-func (ignored ignoreList) coversColumn(tableName, column string) bool {
+func (ignored IgnoreList) coversColumn(tableName, column string) bool {
 	return ignored[tableName] || ignored[tableName+"."+column]
 }
 
-// nullColumns returns "table.column" once for each NULL value that isn't ignored.
-func (ignored ignoreList) nullColumns(tables snapshot) []string {
+// NullColumns returns "table.column" once for each NULL value that isn't ignored.
+func (ignored IgnoreList) NullColumns(tables Snapshot) []string {
 	var columns []string
 	for name, t := range tables {
 		for i, column := range t.columns {
-			if ignored.coversColumn(name, column) || isLibraryTable(name) {
+			if ignored.coversColumn(name, column) || proxy.IsLibraryTable(name) {
 				continue
 			}
 
@@ -103,9 +106,9 @@ func (ignored ignoreList) nullColumns(tables snapshot) []string {
 	return columns
 }
 
-// learnColumns adds the columns that differ between two runs without failures, such as timestamps
+// LearnColumns adds the columns that differ between two runs without failures, such as timestamps
 // and generated IDs.
-func (ignored ignoreList) learnColumns(a, b snapshot) {
+func (ignored IgnoreList) LearnColumns(a, b Snapshot) {
 	for name, column := range changedColumns(a, b) {
 		ignored[name+"."+column] = true
 	}
@@ -113,10 +116,10 @@ func (ignored ignoreList) learnColumns(a, b snapshot) {
 
 // changedColumns yields the table and name of each column whose values differ. It skips tables with
 // different numbers of rows, since all their columns would qualify.
-func changedColumns(a, b snapshot) iter.Seq2[string, string] {
+func changedColumns(a, b Snapshot) iter.Seq2[string, string] {
 	return func(yield func(tableName, column string) bool) {
 		for _, name := range slices.Sorted(maps.Keys(a)) {
-			if isLibraryTable(name) || a[name].rows == b[name].rows || a[name].rowCount() != b[name].rowCount() {
+			if proxy.IsLibraryTable(name) || a[name].Rows == b[name].Rows || a[name].rowCount() != b[name].rowCount() {
 				continue
 			}
 
@@ -135,33 +138,33 @@ func changedColumns(a, b snapshot) iter.Seq2[string, string] {
 // maxPrintedRows limits how many missing rows, and how many extra ones, a difference prints.
 const maxPrintedRows = 5
 
-// difference lists the missing and extra rows of a table, or the expected and actual values of a
+// Difference lists the missing and extra rows of a table, or the expected and actual values of a
 // payload field.
-type difference struct {
-	name    string
-	missing []string
-	extra   []string
+type Difference struct {
+	Name    string
+	Missing []string
+	Extra   []string
 }
 
-func (d difference) String() string {
+func (d Difference) String() string {
 	var b strings.Builder
-	d.writeRows(&b, "-", d.missing)
-	d.writeRows(&b, "+", d.extra)
+	d.writeRows(&b, "-", d.Missing)
+	d.writeRows(&b, "+", d.Extra)
 	return b.String()
 }
 
-func (d difference) writeRows(b *strings.Builder, sign string, rows []string) {
+func (d Difference) writeRows(b *strings.Builder, sign string, rows []string) {
 	for _, row := range rows[:min(maxPrintedRows, len(rows))] {
-		fmt.Fprintf(b, "\n      %s %s: %s", sign, d.name, row)
+		fmt.Fprintf(b, "\n      %s %s: %s", sign, d.Name, row)
 	}
 	if omitted := len(rows) - maxPrintedRows; omitted > 0 {
-		fmt.Fprintf(b, "\n      %s %s: %d more rows", sign, d.name, omitted)
+		fmt.Fprintf(b, "\n      %s %s: %d more rows", sign, d.Name, omitted)
 	}
 }
 
-// mentionsAnyTable reports whether a statement's text names one of the tables that differ.
-func mentionsAnyTable(text string, diffs []difference) bool {
-	return slices.ContainsFunc(diffs, func(diff difference) bool {
-		return strings.Contains(text, withoutSchema(diff.name))
+// MentionsAnyTable reports whether a statement's text names one of the tables that differ.
+func MentionsAnyTable(text string, diffs []Difference) bool {
+	return slices.ContainsFunc(diffs, func(diff Difference) bool {
+		return strings.Contains(text, withoutSchema(diff.Name))
 	})
 }

@@ -1,4 +1,4 @@
-package idempotencytest
+package proxy
 
 import (
 	"fmt"
@@ -9,7 +9,7 @@ import (
 // quietTimeout limits the wait for a service that never stops using the database.
 const quietTimeout = 3 * time.Second
 
-// connState is what a [recorder] knows about one of the service's connections.
+// connState is what a [Recorder] knows about one of the service's connections.
 type connState struct {
 	status txStatus
 
@@ -38,7 +38,7 @@ const (
 )
 
 // connOpened adds a connection, which counts as busy until connReady is called.
-func (r *recorder) connOpened(connID int) {
+func (r *Recorder) connOpened(connID int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -47,25 +47,26 @@ func (r *recorder) connOpened(connID int) {
 
 // connReady records that a connection has finished logging in. That leaves it idle, just like the
 // end of a statement that isn't recorded.
-func (r *recorder) connReady(connID int) {
+func (r *Recorder) connReady(connID int) {
 	r.statementFinished(connID, nil, txIdle, "")
 }
 
-func (r *recorder) connClosed(connID int) {
+func (r *Recorder) connClosed(connID int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
 	delete(r.conns, connID)
 }
 
-func (r *recorder) hasOpenEventTx() bool {
+// HasOpenEventTx reports whether any connection is in an event's transaction.
+func (r *Recorder) HasOpenEventTx() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
 	return r.hasOpenEventTxLocked()
 }
 
-func (r *recorder) hasOpenEventTxLocked() bool {
+func (r *Recorder) hasOpenEventTxLocked() bool {
 	for _, conn := range r.conns {
 		if conn.hasClaim {
 			return true
@@ -74,9 +75,9 @@ func (r *recorder) hasOpenEventTxLocked() bool {
 	return false
 }
 
-// hasSlowStatement reports whether the server has been executing one of the service's statements
+// HasSlowStatement reports whether the server has been executing one of the service's statements
 // for longer than threshold.
-func (r *recorder) hasSlowStatement(threshold time.Duration) bool {
+func (r *Recorder) HasSlowStatement(threshold time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -88,9 +89,9 @@ func (r *recorder) hasSlowStatement(threshold time.Duration) bool {
 	return false
 }
 
-// waitUntilQuiet waits until no statement or transaction has been in progress for the given period,
+// WaitUntilQuiet waits until no statement or transaction has been in progress for the given period,
 // or until [quietTimeout] has passed.
-func (r *recorder) waitUntilQuiet(period time.Duration) {
+func (r *Recorder) WaitUntilQuiet(period time.Duration) {
 	deadline := time.After(quietTimeout)
 	ticker := time.NewTicker(time.Millisecond)
 	defer ticker.Stop()
@@ -116,7 +117,7 @@ func (r *recorder) waitUntilQuiet(period time.Duration) {
 	}
 }
 
-func (r *recorder) activity() (statementCount int, isIdle bool) {
+func (r *Recorder) activity() (statementCount int, isIdle bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -141,7 +142,7 @@ type settingValues struct {
 
 // settingReported records the value of a session setting. PostgreSQL reports some settings at login
 // and again whenever they change.
-func (r *recorder) settingReported(connID int, name, value string) {
+func (r *Recorder) settingReported(connID int, name, value string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -154,8 +155,8 @@ func (r *recorder) settingReported(connID int, name, value string) {
 	r.settings[key] = values
 }
 
-// changedSettings describes the session settings that no longer have their initial value.
-func (r *recorder) changedSettings() []string {
+// ChangedSettings describes the session settings that no longer have their initial value.
+func (r *Recorder) ChangedSettings() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 

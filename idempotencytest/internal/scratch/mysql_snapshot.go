@@ -1,4 +1,4 @@
-package idempotencytest
+package scratch
 
 import (
 	"database/sql"
@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// maxRestorePasses limits how often restore starts over because triggers have changed a table that
+// maxRestorePasses limits how often Restore starts over because triggers have changed a table that
 // it had already restored.
 const maxRestorePasses = 10
 
@@ -45,8 +45,8 @@ func (t mysqlTable) columnNames() []string {
 	return strings.Split(strings.ReplaceAll(t.columnList, "`", ""), ",")
 }
 
-// save copies each table to its backup table.
-func (m *mysql) save() error {
+// Save copies each table to its backup table.
+func (m *mysql) Save() error {
 	err := forEachRow(m.db, mysqlListTablesSQL, func(_ []string, row []any) {
 		m.tables = append(m.tables, mysqlTable{
 			name:                encodeValue(row[0]),
@@ -68,11 +68,11 @@ func (m *mysql) save() error {
 		}
 	}
 
-	m.saved, err = m.read()
+	m.saved, err = m.Read()
 	return err
 }
 
-func (m *mysql) restore(ids idMode) error {
+func (m *mysql) Restore(ids IDMode) error {
 	if err := m.killSessions(); err != nil {
 		return err
 	}
@@ -147,7 +147,7 @@ func (m *mysql) restoreChangedTables() (int, error) {
 
 	restored := 0
 	for _, t := range m.tables {
-		if current[t.name].rows == m.saved[t.name].rows {
+		if current[t.name].Rows == m.saved[t.name].Rows {
 			continue
 		}
 
@@ -162,8 +162,8 @@ func (m *mysql) restoreChangedTables() (int, error) {
 }
 
 // resetAutoIncrement makes generated IDs resume after the saved rows, or well beyond them for
-// [advancedIDs].
-func (m *mysql) resetAutoIncrement(ids idMode) error {
+// [AdvancedIDs].
+func (m *mysql) resetAutoIncrement(ids IDMode) error {
 	for _, t := range m.tables {
 		if t.autoIncrementColumn == "" {
 			continue
@@ -171,13 +171,13 @@ func (m *mysql) resetAutoIncrement(ids idMode) error {
 
 		// The query returns the highest ID, plus the step if the IDs are to advance.
 		query := fmt.Sprintf("select coalesce(max(%s), 0) + if(%t, %d, 0) from %s",
-			quoteMySQLName(t.autoIncrementColumn), ids == advancedIDs, mysqlAdvancedIDStep, quoteMySQLName(t.name))
+			quoteMySQLName(t.autoIncrementColumn), ids == AdvancedIDs, mysqlAdvancedIDStep, quoteMySQLName(t.name))
 		values, err := queryColumn(m.db, query)
 		if err != nil {
 			return err
 		}
 
-		// With sameIDs, this is the highest ID in use, and the server moves on to the next one.
+		// With SameIDs, this is the highest ID in use, and the server moves on to the next one.
 		resumeAt := values[0]
 		alter := fmt.Sprintf("alter table %s auto_increment = %s", quoteMySQLName(t.name), resumeAt)
 		if err := m.exec(alter); err != nil {
@@ -187,7 +187,7 @@ func (m *mysql) resetAutoIncrement(ids idMode) error {
 	return nil
 }
 
-func (m *mysql) read() (snapshot, error) {
+func (m *mysql) Read() (Snapshot, error) {
 	tx, err := m.db.BeginTx(m.ctx, &sql.TxOptions{Isolation: sql.LevelRepeatableRead})
 	if err != nil {
 		return nil, err
@@ -197,15 +197,15 @@ func (m *mysql) read() (snapshot, error) {
 	return tables, errors.Join(err, tx.Rollback())
 }
 
-func (m *mysql) readTables(db rowSource) (snapshot, error) {
-	tables := make(snapshot)
+func (m *mysql) readTables(db rowSource) (Snapshot, error) {
+	tables := make(Snapshot)
 	for _, t := range m.tables {
 		result, err := queryTable(db, "select "+t.columnList+" from "+quoteMySQLName(t.name))
 		if err != nil {
 			return nil, err
 		}
 
-		tables[t.name] = table{columns: t.columnNames(), rows: result.rows}
+		tables[t.name] = Table{columns: t.columnNames(), Rows: result.Rows}
 	}
 	return tables, nil
 }

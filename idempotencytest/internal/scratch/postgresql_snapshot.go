@@ -1,4 +1,4 @@
-package idempotencytest
+package scratch
 
 import (
 	"bytes"
@@ -15,8 +15,8 @@ type pgTable struct {
 	Columns    []string
 }
 
-// save keeps the rows in memory, along with the SQL that restore will need.
-func (p *postgresql) save() error {
+// Save keeps the rows in memory, along with the SQL that Restore will need.
+func (p *postgresql) Save() error {
 	rows, _ := p.conn.Query(p.ctx, pgListTablesSQL) // CollectRows returns the error.
 	tables, err := pgx.CollectRows(rows, pgx.RowToStructByPos[pgTable])
 	if err != nil {
@@ -40,7 +40,7 @@ func (p *postgresql) save() error {
 	return err
 }
 
-// buildTriggerSQL decides how restore gets past triggers and foreign keys. A superuser can turn
+// buildTriggerSQL decides how Restore gets past triggers and foreign keys. A superuser can turn
 // them all off with one setting. Other roles have to remove each one and put it back in the same
 // transaction.
 func (p *postgresql) buildTriggerSQL() error {
@@ -55,14 +55,14 @@ func (p *postgresql) buildTriggerSQL() error {
 	return nil
 }
 
-// restore rewrites the tables that have changed, and resets the sequences. An error ends the test,
+// Restore rewrites the tables that have changed, and resets the sequences. An error ends the test,
 // which closes the connection and so rolls back the transaction.
-func (p *postgresql) restore(ids idMode) error {
+func (p *postgresql) Restore(ids IDMode) error {
 	if _, err := p.conn.Exec(p.ctx, pgTerminateSessionsSQL); err != nil {
 		return err
 	}
 
-	current, err := p.read()
+	current, err := p.Read()
 	if err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func (p *postgresql) restore(ids idMode) error {
 		return err
 	}
 	for _, t := range p.tables {
-		if current[t.Name].rows == p.saved[t.Name].rows {
+		if current[t.Name].Rows == p.saved[t.Name].Rows {
 			continue
 		}
 		if err := p.restoreTable(t); err != nil {
@@ -80,7 +80,7 @@ func (p *postgresql) restore(ids idMode) error {
 	}
 
 	step := 0
-	if ids == advancedIDs {
+	if ids == AdvancedIDs {
 		step = pgAdvancedIDStep
 	}
 	resetSequences := strings.ReplaceAll(p.resetSequencesSQL, "{step}", strconv.Itoa(step))
@@ -92,7 +92,7 @@ func (p *postgresql) restoreTable(t pgTable) error {
 		return err
 	}
 
-	rows := strings.NewReader(p.saved[t.Name].rows)
+	rows := strings.NewReader(p.saved[t.Name].Rows)
 	_, err := p.conn.PgConn().CopyFrom(p.ctx, rows, "copy "+t.QuotedName+" from stdin")
 	return err
 }
@@ -102,7 +102,7 @@ func (p *postgresql) execScript(script string) error {
 	return p.conn.PgConn().Exec(p.ctx, script).Close()
 }
 
-func (p *postgresql) read() (snapshot, error) {
+func (p *postgresql) Read() (Snapshot, error) {
 	tx, err := p.conn.BeginTx(p.ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
 	if err != nil {
 		return nil, err
@@ -118,8 +118,8 @@ func (p *postgresql) read() (snapshot, error) {
 
 // readChanged returns all tables, but downloads only those that have no saved copy with the same
 // checksum.
-func (p *postgresql) readChanged(checksums []string) (snapshot, error) {
-	tables := make(snapshot)
+func (p *postgresql) readChanged(checksums []string) (Snapshot, error) {
+	tables := make(Snapshot)
 	for i, t := range p.tables {
 		if saved, ok := p.saved[t.Name]; ok && checksums[i] == p.savedChecksums[i] {
 			tables[t.Name] = saved
@@ -130,7 +130,7 @@ func (p *postgresql) readChanged(checksums []string) (snapshot, error) {
 		if _, err := p.conn.PgConn().CopyTo(p.ctx, &rows, "copy "+t.QuotedName+" to stdout"); err != nil {
 			return nil, err
 		}
-		tables[t.Name] = table{columns: t.Columns, rows: rows.String()}
+		tables[t.Name] = Table{columns: t.Columns, Rows: rows.String()}
 	}
 	return tables, nil
 }
