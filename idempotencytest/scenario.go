@@ -1,6 +1,7 @@
 package idempotencytest
 
 import (
+	"slices"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
@@ -55,7 +56,10 @@ func (t *crashTest) play(sc scenario) *run {
 	r.statements = firstRecorder.Recorded()
 	r.deliveryTopics = sup.service.deliveryTopics()
 	r.countOutboxAsPublished()
-	r.sessionLeaks = sup.sessionLeaks()
+
+	leaks, err := t.db.SessionLeaks()
+	t.requireNoError(err)
+	r.sessionLeaks = slices.Concat(leaks, sup.service.recorder.ChangedSettings())
 
 	waitUntil(sc.lateWorkWait, t.hasLateWork.Load)
 	return r
@@ -135,14 +139,6 @@ func (s *supervisor) restart(eventIndex int) {
 	}
 
 	s.service = s.test.startService(s.run)
-}
-
-// sessionLeaks describes the locks, temporary tables and settings that the service has left on its
-// connections.
-func (s *supervisor) sessionLeaks() []string {
-	leaks, err := s.test.db.SessionLeaks()
-	s.test.requireNoError(err)
-	return append(leaks, s.service.recorder.ChangedSettings()...)
 }
 
 // waitUntil polls condition, and reports whether it became true within the timeout.

@@ -41,10 +41,6 @@ type mysqlTable struct {
 	autoIncrementColumn string
 }
 
-func (t mysqlTable) columnNames() []string {
-	return strings.Split(strings.ReplaceAll(t.columnList, "`", ""), ",")
-}
-
 // Save copies each table to its backup table.
 func (m *mysql) Save() error {
 	err := forEachRow(m.db, mysqlListTablesSQL, func(_ []string, row []any) {
@@ -205,7 +201,8 @@ func (m *mysql) readTables(db rowSource) (Snapshot, error) {
 			return nil, err
 		}
 
-		tables[t.name] = Table{columns: t.columnNames(), Rows: result.Rows}
+		columns := strings.Split(strings.ReplaceAll(t.columnList, "`", ""), ",")
+		tables[t.name] = Table{columns: columns, Rows: result.Rows}
 	}
 	return tables, nil
 }
