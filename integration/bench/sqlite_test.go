@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"modernc.org/sqlite"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -26,25 +27,11 @@ func openSQLiteBackend(b *testing.B) *backend {
 
 	noServer := backendSQL{sessions: "select 0 where false", walPosition: "select 0"}
 	db := &backend{sql: noServer, admin: admin}
-	db.useSQLStore(b, sql.OpenDB(sqliteConnector{source: source, db: db}), sqlstore.SQLite())
+	connector := rewritetest.Wrap(rewritetest.ConnectorFor(&sqlite.Driver{}, source), func(conn driver.Conn) driver.Conn {
+		return countedSQLite{sqliteConn: conn.(sqliteConn), db: db}
+	})
+	db.useSQLStore(b, sql.OpenDB(connector), sqlstore.SQLite())
 	return db
-}
-
-type sqliteConnector struct {
-	source string
-	db     *backend
-}
-
-func (sqliteConnector) Driver() driver.Driver {
-	return &sqlite.Driver{}
-}
-
-func (c sqliteConnector) Connect(context.Context) (driver.Conn, error) {
-	conn, err := c.Driver().Open(c.source)
-	if err != nil {
-		return nil, err
-	}
-	return countedSQLite{sqliteConn: conn.(sqliteConn), db: c.db}, nil
 }
 
 type sqliteConn interface {

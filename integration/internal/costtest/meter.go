@@ -11,6 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -37,10 +38,10 @@ type Meter struct {
 // Tables are the tables of the store.
 var Tables = []string{"idempotency_claim", "idempotency_produced_message", "idempotency_call", "idempotency_failure", "idempotency_change"}
 
-// Open opens the store on the connections that connect makes.
-func (m *Meter) Open(t *testing.T, d sqlstore.Dialect, schema string, connect func(context.Context) (driver.Conn, error)) {
+// Open opens the store on the connections that connector makes.
+func (m *Meter) Open(t *testing.T, d sqlstore.Dialect, schema string, connector driver.Connector) {
 	t.Helper()
-	db := sql.OpenDB(meterConnector{connect, m})
+	db := sql.OpenDB(rewritetest.Intercept(connector, m.note))
 	db.SetMaxOpenConns(1)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	m.Backend = sqltest.Open(t, db, d, schema)
@@ -55,34 +56,8 @@ func (m *Meter) start(t *testing.T) {
 	require.NoError(t, err)
 }
 
-type meterConnector struct {
-	connect func(context.Context) (driver.Conn, error)
-	owner   *Meter
-}
-
-func (meterConnector) Driver() driver.Driver { return nil }
-
-func (c meterConnector) Connect(ctx context.Context) (driver.Conn, error) {
-	conn, err := c.connect(ctx)
-	return meterConn{conn, c.owner}, err
-}
-
-// meterConn notes the texts that it sends.
-type meterConn struct {
-	driver.Conn
-	owner *Meter
-}
-
-func (c meterConn) BeginTx(ctx context.Context, options driver.TxOptions) (driver.Tx, error) {
-	return c.Conn.(driver.ConnBeginTx).BeginTx(ctx, options)
-}
-
-func (c meterConn) ExecContext(ctx context.Context, text string, args []driver.NamedValue) (driver.Result, error) {
-	c.owner.Sent = append(c.owner.Sent, text)
-	return c.Conn.(driver.ExecerContext).ExecContext(ctx, text, args)
-}
-
-func (c meterConn) QueryContext(ctx context.Context, text string, args []driver.NamedValue) (driver.Rows, error) {
-	c.owner.Sent = append(c.owner.Sent, text)
-	return c.Conn.(driver.QueryerContext).QueryContext(ctx, text, args)
+// note is a [rewritetest.Interceptor] that adds each statement to m.Sent.
+func (m *Meter) note(_ context.Context, text string) (string, error) {
+	m.Sent = append(m.Sent, text)
+	return text, nil
 }

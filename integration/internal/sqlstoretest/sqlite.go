@@ -12,6 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -158,10 +159,11 @@ func openWhileLocked(t *testing.T, d dbtest.Driver, step int) bool {
 
 	var steps int
 	unlocked := make(chan error, 1)
-	db := sql.OpenDB(watchedConnector{other.Driver(), source, func() {
+	connector := rewritetest.ConnectorFor(other.Driver(), source)
+	db := sql.OpenDB(rewritetest.Wrap(connector, func(conn driver.Conn) driver.Conn {
 		steps++
 		if steps != step {
-			return
+			return conn
 		}
 		_, err := other.ExecContext(t.Context(), "begin exclusive")
 		require.NoError(t, err)
@@ -169,7 +171,8 @@ func openWhileLocked(t *testing.T, d dbtest.Driver, step int) bool {
 			_, err := other.ExecContext(t.Context(), "commit")
 			unlocked <- err
 		})
-	}})
+		return conn
+	}))
 	defer func() { require.NoError(t, db.Close()) }()
 
 	// Without idle connections, each step has to connect.
@@ -186,17 +189,3 @@ func openWhileLocked(t *testing.T, d dbtest.Driver, step int) bool {
 	require.NoError(t, <-unlocked)
 	return true
 }
-
-// watchedConnector calls onConnect after opening each connection.
-type watchedConnector struct {
-	driver    driver.Driver
-	source    string
-	onConnect func()
-}
-
-func (c watchedConnector) Connect(context.Context) (driver.Conn, error) {
-	defer c.onConnect()
-	return c.driver.Open(c.source)
-}
-
-func (c watchedConnector) Driver() driver.Driver { return c.driver }

@@ -148,7 +148,7 @@ func meterMySQL(t *testing.T, options string) *costtest.Meter {
 	config.DBName = ""
 	connector, err := mysql.NewConnector(config)
 	require.NoError(t, err)
-	m.Open(t, sqlstore.MySQL(), schema, connector.Connect)
+	m.Open(t, sqlstore.MySQL(), schema, connector)
 	for _, table := range costtest.Tables {
 		m.Exec(t, "alter table {schema}."+table+" stats_auto_recalc = 0")
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -32,21 +33,15 @@ func TestMySQLKeepAlive(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			testKeepAlive(t, use, func(c driver.Connector) driver.Connector { return c })
-			testKeepAlive(t, use, func(c driver.Connector) driver.Connector { return tracingConnector{c} })
+			testKeepAlive(t, use, func(conn driver.Conn) driver.Conn { return conn })
+			testKeepAlive(t, use, withTracing)
 		})
 	}
 }
 
-// tracingConnector wraps connections as otelsql does.
-type tracingConnector struct{ driver.Connector }
-
-func (c tracingConnector) Connect(ctx context.Context) (driver.Conn, error) {
-	conn, err := c.Connector.Connect(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return tracingConn{conn, conn.(driver.ConnBeginTx), conn.(driver.ExecerContext), conn.(driver.QueryerContext)}, nil
+// withTracing wraps a connection as otelsql does.
+func withTracing(conn driver.Conn) driver.Conn {
+	return tracingConn{conn, conn.(driver.ConnBeginTx), conn.(driver.ExecerContext), conn.(driver.QueryerContext)}
 }
 
 type tracingConn struct {
@@ -58,7 +53,7 @@ type tracingConn struct {
 
 func (c tracingConn) Raw() driver.Conn { return c.Conn }
 
-func testKeepAlive(t *testing.T, use func(t *testing.T, b sqltest.Backend), wrap func(driver.Connector) driver.Connector) {
+func testKeepAlive(t *testing.T, use func(t *testing.T, b sqltest.Backend), wrap func(driver.Conn) driver.Conn) {
 	t.Helper()
 	config := dbtest.MySQLConfig(t, "")
 	var socket syscall.RawConn
@@ -71,7 +66,7 @@ func testKeepAlive(t *testing.T, use func(t *testing.T, b sqltest.Backend), wrap
 	}
 	connector, err := mysql.NewConnector(config)
 	require.NoError(t, err)
-	db := sql.OpenDB(wrap(connector))
+	db := sql.OpenDB(rewritetest.Wrap(connector, wrap))
 	db.SetMaxOpenConns(1)
 	defer func() { require.NoError(t, db.Close()) }()
 	b := sqltest.Open(t, db, sqlstore.MySQL(), config.DBName)

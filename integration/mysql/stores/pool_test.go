@@ -3,7 +3,6 @@ package stores
 import (
 	"context"
 	"database/sql"
-	"database/sql/driver"
 	"errors"
 	"fmt"
 	"strings"
@@ -19,6 +18,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -131,7 +131,9 @@ func TestMySQLReadOnly(t *testing.T) {
 	connector, err := mysql.NewConnector(config)
 	require.NoError(t, err)
 	start := func(variable, answer string) error {
-		db := sql.OpenDB(rewritingConnector{connector, strings.NewReplacer(variable, answer)})
+		db := sql.OpenDB(rewritetest.Intercept(connector, func(_ context.Context, query string) (string, error) {
+			return strings.ReplaceAll(query, variable, answer), nil
+		}))
 		_, err := sqlstore.New(t.Context(), db, sqlstore.MySQL())
 		return errors.Join(err, db.Close())
 	}
@@ -140,26 +142,4 @@ func TestMySQLReadOnly(t *testing.T) {
 	require.ErrorContains(t, start("@@read_only", "'ON'"), "connect to the primary")
 	require.ErrorContains(t, start("@@read_only", "'NO_LOCK_NO_ADMIN'"), "connect to the primary")
 	require.ErrorContains(t, start("@@innodb_read_only", "1"), "connect to the primary")
-}
-
-type rewritingConnector struct {
-	driver.Connector
-	replacer *strings.Replacer
-}
-
-func (c rewritingConnector) Connect(ctx context.Context) (driver.Conn, error) {
-	conn, err := c.Connector.Connect(ctx)
-	execer, _ := conn.(driver.ExecerContext)
-	return rewritingConn{conn, execer, c.replacer}, err
-}
-
-// rewritingConn has no method for queries, so database/sql prepares them.
-type rewritingConn struct {
-	driver.Conn
-	driver.ExecerContext
-	replacer *strings.Replacer
-}
-
-func (c rewritingConn) Prepare(query string) (driver.Stmt, error) {
-	return c.Conn.Prepare(c.replacer.Replace(query))
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/costtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -96,13 +97,9 @@ func TestMySQLStatsWithoutExplain(t *testing.T) {
 	require.NoError(t, err)
 
 	m := new(costtest.Meter)
-	m.Open(t, sqlstore.MySQL(), config.DBName, func(ctx context.Context) (driver.Conn, error) {
-		conn, err := connector.Connect(ctx)
-		if err != nil {
-			return nil, err
-		}
-		return noExplainConn{conn.(queryConn)}, nil
-	})
+	m.Open(t, sqlstore.MySQL(), config.DBName, rewritetest.Wrap(connector, func(conn driver.Conn) driver.Conn {
+		return noExplainConn{conn.(queryConn)}
+	}))
 	insertClaims(t, m, steadyAge, 10, 5000)
 
 	stats, err := m.Stats(t.Context())

@@ -83,7 +83,8 @@ func TestFailedReadOfSQLiteEndsTheTest(t *testing.T) {
 	}
 }
 
-// hookedSQLite is a driver that calls this function before each query. An error fails the query.
+// hookedSQLite is a driver that calls this function before each statement that isn't
+// prepared. An error fails the statement.
 type hookedSQLite func(ctx context.Context, source, query string) error
 
 func registerSQLite(hook hookedSQLite) (driverName string) {
@@ -93,33 +94,9 @@ func registerSQLite(hook hookedSQLite) (driverName string) {
 }
 
 func (hook hookedSQLite) Open(source string) (driver.Conn, error) {
-	conn, err := new(sqlite.Driver).Open(source)
-	if err != nil {
-		return nil, err
-	}
-	return hookedConn{sqliteConn: conn.(sqliteConn), hook: hook, source: source}, nil
-}
-
-// sqliteConn has what the kit's proxy needs from a connection.
-type sqliteConn interface {
-	driver.Conn
-	driver.ConnBeginTx
-	driver.ConnPrepareContext
-	driver.ExecerContext
-	driver.QueryerContext
-}
-
-type hookedConn struct {
-	sqliteConn
-	hook   hookedSQLite
-	source string
-}
-
-func (c hookedConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
-	if err := c.hook(ctx, c.source, query); err != nil {
-		return nil, err
-	}
-	return c.sqliteConn.QueryContext(ctx, query, args)
+	intercept := func(ctx context.Context, query string) (string, error) { return query, hook(ctx, source, query) }
+	connector := rewritetest.Intercept(rewritetest.ConnectorFor(new(sqlite.Driver), source), intercept)
+	return connector.Connect(context.Background())
 }
 
 // mayAbort records why Fatalf was called, and ends only the calling goroutine.

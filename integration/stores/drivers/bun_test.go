@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 	"github.com/watermill-idempotency/idempotency/storetest"
@@ -117,22 +118,18 @@ func TestClaimOfBunEndsWithItsContext(t *testing.T) {
 }
 
 // withoutLevels hides BeginTx. database/sql then refuses every isolation level, as pgdriver 1.2.3 does.
-type withoutLevels struct{ driver.Connector }
-
-func (c withoutLevels) Connect(ctx context.Context) (driver.Conn, error) {
+func withoutLevels(conn driver.Conn) driver.Conn {
 	type oldConn interface {
 		driver.Conn
 		driver.ExecerContext
 		driver.QueryerContext
 	}
-	conn, err := c.Connector.Connect(ctx)
-	old, _ := conn.(oldConn)
-	return struct{ oldConn }{old}, err
+	return struct{ oldConn }{conn.(oldConn)}
 }
 
 func TestStoreNeedsNoIsolationLevelOfTheDriver(t *testing.T) {
 	t.Parallel()
-	db := sql.OpenDB(withoutLevels{pgdriver.NewConnector(pgdriver.WithDSN(pgtest.URL(t)))})
+	db := sql.OpenDB(rewritetest.Wrap(pgdriver.NewConnector(pgdriver.WithDSN(pgtest.URL(t))), withoutLevels))
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 
 	b := sqltest.Open(t, db, sqlstore.PostgreSQL(), pgtest.Schema(t))

@@ -10,7 +10,15 @@ type Interceptor func(ctx context.Context, statement string) (string, error)
 
 // Intercept returns a connector whose statements pass through intercept, unless they're prepared.
 func Intercept(inner driver.Connector, intercept Interceptor) driver.Connector {
-	return connector{Connector: inner, intercept: intercept}
+	return Wrap(inner, func(c driver.Conn) driver.Conn {
+		return &conn{contextConn: c.(contextConn), intercept: intercept}
+	})
+}
+
+// Wrap returns a connector that passes each new connection through wrap. The result is used as it
+// is, so its type and methods decide how the library and database/sql treat it.
+func Wrap(inner driver.Connector, wrap func(driver.Conn) driver.Conn) driver.Connector {
+	return connector{Connector: inner, wrap: wrap}
 }
 
 // ConnectorFor returns a connector for a connection string, which not every driver offers itself.
@@ -31,7 +39,7 @@ func (c sourceConnector) Driver() driver.Driver { return c.driver }
 
 type connector struct {
 	driver.Connector
-	intercept Interceptor
+	wrap func(driver.Conn) driver.Conn
 }
 
 func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
@@ -39,7 +47,7 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &conn{contextConn: inner.(contextConn), intercept: c.intercept}, nil
+	return c.wrap(inner), nil
 }
 
 type contextConn interface {
@@ -68,6 +76,11 @@ func (c *conn) QueryContext(ctx context.Context, statement string, args []driver
 		return nil, err
 	}
 	return c.contextConn.QueryContext(ctx, statement, argsFor(statement, args))
+}
+
+// PrepareContext is for the proxy of idempotencytest, which requires the method.
+func (c *conn) PrepareContext(_ context.Context, statement string) (driver.Stmt, error) {
+	return c.Prepare(statement)
 }
 
 // argsFor drops the arguments of a statement that has been replaced by [Failure], which takes none.

@@ -3,7 +3,6 @@
 package cost
 
 import (
-	"context"
 	"database/sql/driver"
 	"encoding/json"
 	"path/filepath"
@@ -21,6 +20,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -119,7 +119,7 @@ func meterPostgreSQL(t *testing.T) *costtest.Meter {
 			}
 			total += explained.Plan.reads()
 		}
-	}).Connect)
+	}))
 	for _, table := range costtest.Tables {
 		m.Exec(t, "alter table {schema}."+table+" set (autovacuum_enabled = off)")
 	}
@@ -160,10 +160,11 @@ func meterSQLite(t *testing.T) *costtest.Meter {
 		}
 		return total
 	}
-	m.Open(t, sqlstore.SQLite(), "", func(context.Context) (_ driver.Conn, err error) {
-		conn, err = new(sqlite.Driver).Open(file)
-		return conn, err
-	})
+	connector := rewritetest.ConnectorFor(new(sqlite.Driver), file)
+	m.Open(t, sqlstore.SQLite(), "", rewritetest.Wrap(connector, func(opened driver.Conn) driver.Conn {
+		conn = opened
+		return conn
+	}))
 	// Under the race detector, the driver in C is many times faster. Two copies of SQLite in one process must not share an open file.
 	m.Load = func(t *testing.T, statement string) {
 		t.Helper()
