@@ -8,8 +8,7 @@ import (
 	"sync/atomic"
 )
 
-// DriverPrefix, followed by a real driver's name, is the name under which its proxy is
-// registered.
+// DriverPrefix followed by a real driver's name is the name under which its proxy is registered.
 const DriverPrefix = "idempotencytest-"
 
 // proxyDrivers maps the names of real drivers to their proxies. It's global because [sql.Register]

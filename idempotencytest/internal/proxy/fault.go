@@ -20,6 +20,7 @@ func (f Fault) IsCrashAtEventCommit() bool {
 type FaultKind int
 
 const (
+	// FaultNone leaves the statement alone.
 	FaultNone FaultKind = iota
 
 	// FaultCrash crashes the service once the database has executed the statement.
