@@ -103,7 +103,7 @@ func runHelp(out io.Writer, args []string) error {
 func printHelp(out io.Writer, words []string) error {
 	text := helpText
 	if command := argAt(words, 0); isCommand(command) {
-		text = commandHelps[command].text()
+		text = describeCommand(command)
 	}
 
 	_, err := io.WriteString(out, text)
@@ -121,7 +121,7 @@ func usageError(command string) error {
 		return fmt.Errorf("unknown command %q; pass --help to list the commands%s", command, suggestCommand(command))
 	}
 	return fmt.Errorf("wrong number of arguments for %s; pass --help for details and an example\n%s",
-		command, commandHelps[command].usageLines())
+		command, usageLines(command))
 }
 
 // suggestCommand returns a line that names the commands that the user may have meant, or "".

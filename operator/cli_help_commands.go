@@ -4,25 +4,39 @@ import "strings"
 
 // commandHelp is what the CLI prints for "help COMMAND" and "COMMAND --help".
 type commandHelp struct {
-	// usages and examples are command lines without the program's name.
-	usages      []string
+	// usages replaces the command's lines in [helpText], which leave out optional flags.
+	usages []string
+
 	description string
 	flags       []string
-	examples    []string
+
+	// examples are command lines without the program's name.
+	examples []string
 }
 
-func (h commandHelp) text() string {
+func describeCommand(command string) string {
+	help := commandHelps[command]
 	sections := []string{
-		h.usageLines(),
-		h.description,
-		"Flags:\n  " + strings.Join(h.flags, "\n  "),
-		"Example:\n" + commandLines(h.examples),
+		usageLines(command),
+		help.description,
+		"Flags:\n  " + strings.Join(help.flags, "\n  "),
+		"Example:\n" + commandLines(help.examples),
 	}
 	return strings.Join(sections, "\n\n") + "\n"
 }
 
-func (h commandHelp) usageLines() string {
-	return "Usage:\n" + commandLines(h.usages)
+// usageLines shows the ways to call a command, which it takes from the left column of [helpText].
+func usageLines(command string) string {
+	usages := commandHelps[command].usages
+	if usages == nil {
+		for line := range strings.Lines(helpText) {
+			if strings.HasPrefix(line, "  "+command+" ") {
+				usage, _, _ := strings.Cut(strings.TrimSpace(line), "  ")
+				usages = append(usages, usage)
+			}
+		}
+	}
+	return "Usage:\n" + commandLines(usages)
 }
 
 func commandLines(lines []string) string {
@@ -45,7 +59,6 @@ const (
 // commandHelps has an entry for each of the [readCommands] and [actions].
 var commandHelps = map[string]commandHelp{
 	"status": {
-		usages: []string{"status"},
 		description: `Show what needs attention, such as failed and parked events, uncertain calls and stuck outboxes,
 followed by each handler's recent activity. The command fails only if some of the data can't be
 read.`,
@@ -53,7 +66,6 @@ read.`,
 		examples: []string{"status"},
 	},
 	"event": {
-		usages: []string{"event ID", "event NAME/KEY", "event TEXT"},
 		description: `Show which handlers have processed an event, along with any errors and manual changes. Given a
 call's name and operation key, show the call's request and response. Any other text is searched for
 in event IDs, operation keys and errors. With --json, only exact matches are printed.`,
@@ -61,14 +73,12 @@ in event IDs, operation keys and errors. With --json, only exact matches are pri
 		examples: []string{"event order-placed/O-104", "event payment.capture/O-104"},
 	},
 	"parked": {
-		usages: []string{"parked ID"},
 		description: `Show a parked event's error and message, and the events waiting behind it. ID is the event ID or the
 parked event's number. If other events are waiting, the output includes a token for discard-key.`,
 		flags:    []string{jsonFlagHelp, noPayloadsFlagHelp},
 		examples: []string{"parked order-placed/O-104"},
 	},
 	"group": {
-		usages: []string{"group SUBSCRIBER GROUP"},
 		description: `Show a group of events that failed with similar errors. GROUP is a group ID from the status command.
 The output includes a token for retry-group, discard-group and dismiss-group. With --json, print
 every event in the group, including the messages of parked events, so you can back them up.`,
@@ -76,7 +86,6 @@ every event in the group, including the messages of parked events, so you can ba
 		examples: []string{"group shipping.create-label 3f9a1c2e7b40d685"},
 	},
 	"export": {
-		usages: []string{"export SUBSCRIBER"},
 		description: `Print all of a handler's parked events and their messages as JSON, with payloads in base64. Use it
 to make a backup before you discard events.`,
 		flags:    []string{noPayloadsFlagHelp},
@@ -97,20 +106,17 @@ failed, forgotten (waiting for a redelivery), processed or discarded.`,
 		},
 	},
 	"outbox": {
-		usages: []string{"outbox OUTBOX [NUMBER]"},
 		description: `Show the first message in an outbox, or the message with the given number. OUTBOX is a name from the
 status command. With --json, print the whole message, so you can back it up.`,
 		flags:    []string{jsonFlagHelp, noPayloadsFlagHelp},
 		examples: []string{"outbox idempotency_outbox 4711"},
 	},
 	"version": {
-		usages:      []string{"version"},
 		description: `Print the versions of this program, the library and Go.`,
 		flags:       []string{jsonFlagHelp},
 		examples:    []string{"version"},
 	},
 	pauseName: {
-		usages: []string{"pause SUBSCRIBER"},
 		description: `Pause a handler on every instance that uses WithPause, and wait for it to stop. The handler stays
 paused across restarts until you resume it. If the command fails because the handler is still
 running, the pause stays in effect.`,
@@ -118,7 +124,6 @@ running, the pause stays in effect.`,
 		examples: []string{"pause shipping.create-label"},
 	},
 	resumeName: {
-		usages:      []string{"resume SUBSCRIBER"},
 		description: `Resume a paused handler. Running instances start it within a few seconds.`,
 		flags:       []string{yesFlagHelp},
 		examples:    []string{"resume shipping.create-label"},
@@ -142,7 +147,6 @@ events run out of order. Follow the steps in docs/guides/failures.md.`,
 		},
 	},
 	retryName: {
-		usages: []string{"retry SUBSCRIBER ID"},
 		description: `Ask a running instance to retry a parked event now. If the retry succeeds, any events waiting behind
 it are processed next. ID is the event ID, the parked event's number, or a group ID from the status
 command.`,
@@ -150,14 +154,12 @@ command.`,
 		examples: []string{"retry shipping.create-label order-placed/O-104"},
 	},
 	retryGroupName: {
-		usages: []string{"retry-group SUBSCRIBER GROUP"},
 		description: `Ask a running instance to retry a group of parked events now. GROUP is a group ID from the status
 command.`,
 		flags:    []string{yesFlagHelp, tokenFlagHelp},
 		examples: []string{"retry-group shipping.create-label 3f9a1c2e7b40d685"},
 	},
 	retryAllName: {
-		usages: []string{"retry-all SUBSCRIBER"},
 		description: `Ask a running instance to retry all of a handler's parked events now. Events with the same ordering
 key stay in order. Any event whose handler committed only part of its work is left out, because you
 need to fix its data first.`,
@@ -165,7 +167,6 @@ need to fix its data first.`,
 		examples: []string{"retry-all shipping.create-label"},
 	},
 	correctName: {
-		usages: []string{"correct SUBSCRIBER ID FILE"},
 		description: `Replace a parked event's payload with the contents of FILE, and retry the event. Only this handler
 sees the new payload. ID is the event ID or the parked event's number. To read from standard input,
 pass - as FILE and add --yes.`,
@@ -173,7 +174,6 @@ pass - as FILE and add --yes.`,
 		examples: []string{"correct shipping.create-label order-placed/O-104 fixed.json"},
 	},
 	discardParkedName: {
-		usages: []string{"discard-parked SUBSCRIBER ID"},
 		description: `Delete a parked event without processing it, so the events waiting behind it can continue.
 Redeliveries of the event are skipped. ID is the event ID, the parked event's number, or a group ID
 from the status command. This can't be undone, so to keep a copy, run export first.`,
@@ -181,21 +181,18 @@ from the status command. This can't be undone, so to keep a copy, run export fir
 		examples: []string{"discard-parked shipping.create-label order-placed/O-104"},
 	},
 	discardGroupName: {
-		usages: []string{"discard-group SUBSCRIBER GROUP"},
 		description: `Delete a group of parked events without processing them. GROUP is a group ID from the status
 command. This can't be undone, so to keep a copy, run group --json first.`,
 		flags:    []string{yesFlagHelp, tokenFlagHelp},
 		examples: []string{"discard-group shipping.create-label 3f9a1c2e7b40d685"},
 	},
 	discardKeyName: {
-		usages: []string{"discard-key SUBSCRIBER ID"},
 		description: `Delete a parked event and every event waiting behind it, without processing them. ID is the event ID
 or the parked event's number. This can't be undone, so to keep a copy, run export first.`,
 		flags:    []string{yesFlagHelp, tokenFlagHelp},
 		examples: []string{"discard-key shipping.create-label order-placed/O-104"},
 	},
 	skipName: {
-		usages: []string{"skip SUBSCRIBER ID"},
 		description: `Skip an event that keeps failing, or that crashes or hangs your service. Its future deliveries are
 acked without running the handler. If a hung handler has the event locked, the command waits for you
 to restart that instance. To process the event later, run forget and resend it.`,
@@ -203,21 +200,18 @@ to restart that instance. To process the event later, run forget and resend it.`
 		examples: []string{"skip shipping.create-label order-placed/O-104"},
 	},
 	dismissName: {
-		usages: []string{"dismiss SUBSCRIBER ID"},
 		description: `Remove an event from the list of failed events. This doesn't process the event or affect its message
 at the broker. ID is the event ID, or a group ID from the status command.`,
 		flags:    []string{yesFlagHelp},
 		examples: []string{"dismiss shipping.create-label order-placed/O-104"},
 	},
 	dismissGroupName: {
-		usages: []string{"dismiss-group SUBSCRIBER GROUP"},
 		description: `Remove a group from the list of failed events. This doesn't process the events or affect their
 messages at the broker. GROUP is a group ID from the status command.`,
 		flags:    []string{yesFlagHelp, tokenFlagHelp},
 		examples: []string{"dismiss-group shipping.create-label 3f9a1c2e7b40d685"},
 	},
 	executedName: {
-		usages: []string{"executed NAME KEY ANSWER"},
 		description: `Mark an uncertain call as executed, once you've confirmed with the provider that it went through.
 NAME and KEY are the call's name and operation key, and ANSWER is the response that the handler
 should receive, as JSON. Afterward, retry or replay the events that are waiting for the call.`,
@@ -225,7 +219,6 @@ should receive, as JSON. Afterward, retry or replay the events that are waiting 
 		examples: []string{`executed payment.capture O-104 '{"id":"ch_1"}'`},
 	},
 	notExecutedName: {
-		usages: []string{"not-executed NAME KEY"},
 		description: `Mark an uncertain call as not executed, so it can be made again. Check with the provider first,
 because if the call did go through, it will be executed twice. NAME and KEY are the call's name and
 operation key. Afterward, retry or replay the events that are waiting for the call.`,
@@ -233,7 +226,6 @@ operation key. Afterward, retry or replay the events that are waiting for the ca
 		examples: []string{"not-executed payment.capture O-104"},
 	},
 	discardUnpublishedName: {
-		usages: []string{"discard SUBSCRIBER ID"},
 		description: `Delete the unpublished messages that a handler returned for an event. The event still counts as
 processed. This can't be undone. To discard a parked event, use discard-parked instead.`,
 		flags:    []string{yesFlagHelp},

@@ -1,8 +1,6 @@
 package operator
 
-import (
-	"encoding/json"
-)
+import "encoding/json"
 
 // printable returns a change as the CLI may print and log it. With --no-payloads, that's a redacted
 // copy, since executing the change still needs the original.
