@@ -39,10 +39,3 @@ func isSameGroup(a, b string) bool {
 func formatToken(name, cutoff, group string) string {
 	return name + "." + cutoff + "." + group
 }
-
-// tokenCutoff returns the middle part of a token.
-func tokenCutoff(token string) string {
-	_, afterName, _ := strings.Cut(token, ".")
-	cutoff, _, _ := strings.Cut(afterName, ".")
-	return cutoff
-}

@@ -22,6 +22,9 @@ const (
 	restartHintDelay = 2 * time.Second
 )
 
+// errNotConfirmed gives no advice, because only the user knows whether yes would have been right.
+var errNotConfirmed = fmt.Errorf("%w, because you didn't type yes", errRefused)
+
 // runChange runs the command for one of the [actions].
 func (c *cli) runChange(ctx context.Context, req changeRequest) error {
 	prepared, err := c.resolveChange(ctx, req)
@@ -52,9 +55,7 @@ func (c *cli) confirmAndExecute(ctx context.Context, typed changeRequest, prepar
 	c.printQuestion(typed, prepared)
 	isConfirmed := c.askForYes(ctx)
 	if !isConfirmed {
-		// This error gives no advice, because only the user knows whether yes would have been
-		// right.
-		return fmt.Errorf("%w, because you didn't type yes", errRefused)
+		return errNotConfirmed
 	}
 
 	current, err := c.reload(ctx, prepared)

@@ -62,7 +62,7 @@ func (c *cli) runDiscardTopic(ctx context.Context, outboxName string) error {
 	}
 
 	if !c.confirmDiscardTopic(ctx, d) {
-		return fmt.Errorf("%w, because you didn't type yes", errRefused)
+		return errNotConfirmed
 	}
 	return c.executeDiscardTopic(ctx, d)
 }

@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -84,9 +85,7 @@ func (e *exporter) writeFailures(ctx context.Context) error {
 
 	for _, event := range group {
 		err := e.array.write(entryJSON{Kind: "failed", Failed: &event})
-		if firstErr == nil {
-			firstErr = err
-		}
+		firstErr = cmp.Or(firstErr, err)
 	}
 	return firstErr
 }

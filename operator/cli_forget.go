@@ -15,6 +15,8 @@ const (
 		"The handler's earlier writes won't be undone, and you won't be able to list these events afterward. " +
 		"Discarded and skipped events keep their claims, and external calls keep their saved responses."
 
+	deletedClaimsFormat = "Deleted: %s. The events will be processed again only if the broker redelivers them.\n"
+
 	// undoNewWritesHint ends every error after which the handler may process more events. If their
 	// claims are later deleted without their writes being undone, those events are applied twice.
 	undoNewWritesHint = "If you've already undone the handler's writes, " +
@@ -110,8 +112,7 @@ func (c *cli) executeForget(ctx context.Context, claims *claimRange) error {
 
 	// The deletion can fail partway through, and the claims deleted until then stay deleted.
 	if err == nil || result.deleted > 0 {
-		fmt.Fprintf(c.out, "Deleted: %s. The events will be processed again only if the broker redelivers them.\n",
-			display.Plural(result.deleted, "claim"))
+		fmt.Fprintf(c.out, deletedClaimsFormat, display.Plural(result.deleted, "claim"))
 	}
 
 	if errors.Is(err, errRefused) {

@@ -68,7 +68,7 @@ func (c *cli) confirmForgetFinalFailures(ctx context.Context, failures []finalFa
 
 	fmt.Fprintf(c.out, "Process %s again?\n%s\n", display.Plural(len(failures), "event"), forgetFinalConsequence)
 	if !c.askForYes(ctx) {
-		return fmt.Errorf("%w, because you didn't type yes", errRefused)
+		return errNotConfirmed
 	}
 	return nil
 }
@@ -83,8 +83,7 @@ func (c *cli) executeForgetFinalFailures(ctx context.Context, subscriberID strin
 	logChange(ctx, c.store, userName, req, err, "final_failures_since", c.flags.since, "events", deleted)
 
 	if err == nil || deleted > 0 {
-		fmt.Fprintf(c.out, "Deleted: %s. The events will be processed again only if the broker redelivers them.\n",
-			display.Plural(deleted, "claim"))
+		fmt.Fprintf(c.out, deletedClaimsFormat, display.Plural(deleted, "claim"))
 	}
 	if err != nil {
 		return fmt.Errorf("%w; run this command again to forget the remaining events", err)

@@ -137,10 +137,8 @@ func checkSubscriberExists(ctx context.Context, store Store, id string) error {
 	}
 
 	// The handler may be in a table that couldn't be read.
-	for _, err := range []error{statsErr, failuresErr, parkingErr} {
-		if err != nil {
-			return err
-		}
+	if err := cmp.Or(statsErr, failuresErr, parkingErr); err != nil {
+		return err
 	}
 	return fmt.Errorf(`subscriber ID %q wasn't found in this database; run "idempotency status" to list the IDs.%s`,
 		id, suggestSubscriber(ctx, store, id))

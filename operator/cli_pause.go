@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -121,19 +122,12 @@ func isWriteLockBusy(ctx context.Context, store Store) bool {
 // pollPause is like [findPause], but fails if the pause has ended or ctx is canceled.
 func pollPause(ctx context.Context, store Store, subscriberID string) (*pausedHandler, error) {
 	paused, err := findPause(ctx, store, subscriberID)
-	if err != nil {
-		return nil, pollError(err)
-	}
-	if err := ctx.Err(); err != nil {
-		return nil, pollError(err)
+	if err := cmp.Or(err, ctx.Err()); err != nil {
+		return nil, fmt.Errorf("can't check whether the handler has stopped: %w", err)
 	}
 
 	if paused == nil {
 		return nil, errors.New("the handler is no longer paused, because someone has resumed it")
 	}
 	return paused, nil
-}
-
-func pollError(cause error) error {
-	return fmt.Errorf("can't check whether the handler has stopped: %w", cause)
 }

@@ -26,7 +26,12 @@ func (c *cli) runStatus(ctx context.Context) error {
 		return errors.Join(printErr, readErr)
 	}
 
-	c.printStatusHeader(s, database)
+	fmt.Fprintln(c.out, s.cliHeadline())
+	if database != "" {
+		fmt.Fprintln(c.out, "Database:", display.Line(database))
+	}
+	fmt.Fprintln(c.out, s.LastEvent())
+
 	c.printFloods(s.Floods)
 	if err := c.printLists(&s.lists, "Use --json to see more."); err != nil {
 		return err
@@ -36,14 +41,6 @@ func (c *cli) runStatus(ctx context.Context) error {
 	fmt.Fprintln(c.out, "\n"+s.Limitations())
 
 	return errors.Join(printErr, readErr)
-}
-
-func (p printer) printStatusHeader(s *status, database string) {
-	fmt.Fprintln(p.out, s.cliHeadline())
-	if database != "" {
-		fmt.Fprintln(p.out, "Database:", display.Line(database))
-	}
-	fmt.Fprintln(p.out, s.LastEvent())
 }
 
 func (p printer) printFloods(floods []flood) {

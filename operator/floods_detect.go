@@ -42,10 +42,10 @@ func (d floodDetector) findOpen(ctx context.Context, failures []finalFailure) ([
 	}
 
 	// A recovery leaves the ordinary failures from around the flood, so the rule applies again.
-	stillFailed := filter(flooded, func(f finalFailure) bool { return f.State == finalStateFailed })
+	stillFailed := inState(flooded, finalStateFailed)
 	stillFailed, err = d.find(ctx, stillFailed)
 
-	forgotten := filter(flooded, func(f finalFailure) bool { return f.State == finalStateForgotten })
+	forgotten := inState(flooded, finalStateForgotten)
 	return append(stillFailed, forgotten...), err
 }
 

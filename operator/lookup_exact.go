@@ -102,7 +102,13 @@ func (f finder) listParkedInDetail(
 	for i := range events {
 		e := &events[i]
 		e.Call, e.callAdvice = explainCall(ctx, f.store, e.Error)
-		if err := e.loadDetails(ctx, table, f.payloadBytes); err != nil {
+		if err := e.loadNeighbors(ctx, table); err != nil {
+			return events, err
+		}
+		if f.payloadBytes == noPayload {
+			continue
+		}
+		if err := e.loadContent(ctx, table, f.payloadBytes); err != nil {
 			return events, err
 		}
 	}

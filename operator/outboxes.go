@@ -154,11 +154,8 @@ func findOutboxMessage(
 		}
 
 		msg, err := readOutboxMessage(ctx, db, table, number, payloadBytes)
-		if err != nil {
-			return nil, err
-		}
 		if msg == nil {
-			return nil, nil
+			return nil, err
 		}
 		return []*outboxMessage{msg}, nil
 	}
@@ -175,11 +172,8 @@ func readOutboxMessage(
 	ctx context.Context, db stores.Database, table string, number int64, payloadBytes int,
 ) (*outboxMessage, error) {
 	msg, err := db.Outboxes.Message(ctx, table, number, payloadBytes)
-	if err != nil {
+	if err != nil || msg == nil {
 		return nil, err
-	}
-	if msg == nil {
-		return nil, nil
 	}
 	return &outboxMessage{Outbox: shardPrefix(db) + table, Message: *msg, db: db, table: table}, nil
 }

@@ -3,6 +3,7 @@ package operator
 import (
 	"context"
 	"strconv"
+	"strings"
 
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -45,6 +46,8 @@ func (q *keyQueue) countBehind() int64 {
 
 // coveredBy returns the IDs of the events that were already parked when token was issued.
 func (q *keyQueue) coveredBy(token string) []int64 {
-	cutoff := parseNumber(tokenCutoff(token))
+	_, afterName, _ := strings.Cut(token, ".")
+	cutoffText, _, _ := strings.Cut(afterName, ".")
+	cutoff := parseNumber(cutoffText)
 	return filter(q.ids, func(id int64) bool { return id <= cutoff })
 }

@@ -131,17 +131,6 @@ func listParkingNames(ctx context.Context, store Store) ([]parked.Name, error) {
 	})
 }
 
-// loadDetails loads the event's neighbors, and up to payloadBytes of its message.
-func (e *parkedEvent) loadDetails(ctx context.Context, table *parking.Table, payloadBytes int) error {
-	if err := e.loadNeighbors(ctx, table); err != nil {
-		return err
-	}
-	if payloadBytes == noPayload {
-		return nil
-	}
-	return e.loadContent(ctx, table, payloadBytes)
-}
-
 // loadNeighbors sets Ahead and Next from the other events with the same ordering key.
 func (e *parkedEvent) loadNeighbors(ctx context.Context, table *parking.Table) error {
 	if e.State == parking.Behind {

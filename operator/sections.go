@@ -90,7 +90,10 @@ func (m missingSections) Reasons() []string {
 	var causes []string
 	byCause := make(map[string]missingSections)
 	for _, section := range m {
-		cause := rootCause(section.err).Error()
+		// The cause is the innermost error. Where errors are joined, as for several shards or
+		// addresses, it's that of the last one.
+		chain := drivers.Causes(section.err)
+		cause := chain[len(chain)-1].Error()
 		if byCause[cause] == nil {
 			causes = append(causes, cause)
 		}
@@ -119,11 +122,4 @@ func (m missingSections) describeTogether() string {
 		return m[0].String()
 	}
 	return m[0].String() + " (also missing: " + strings.Join(others, ", ") + ")"
-}
-
-// rootCause returns the innermost error. Where errors are joined, as for several shards or
-// addresses, it follows the last one.
-func rootCause(err error) error {
-	causes := drivers.Causes(err)
-	return causes[len(causes)-1]
 }

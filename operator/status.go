@@ -118,7 +118,10 @@ func (r *sectionReader) readParkingSummary(ctx context.Context, page int) parkin
 		wg          sync.WaitGroup
 	)
 	wg.Go(func() {
-		groups = groupReader.readParkedGroups(ctx, page)
+		groups = readParkingSection(ctx, groupReader, "parked events",
+			func(ctx context.Context, table *parking.Table) ([]parkedGroup, error) {
+				return listParkedGroups(ctx, table, page)
+			})
 	})
 	stats := r.readParkingStats(ctx)
 	wg.Wait()
@@ -131,13 +134,6 @@ func (r *sectionReader) readParkingSummary(ctx context.Context, page int) parkin
 		groups:   groups,
 		isDenied: errors.Is(r.lastParkingErr, parked.ErrMissingOrNoAccess),
 	}
-}
-
-func (r *sectionReader) readParkedGroups(ctx context.Context, page int) []parkedGroup {
-	return readParkingSection(ctx, r, "parked events",
-		func(ctx context.Context, table *parking.Table) ([]parkedGroup, error) {
-			return listParkedGroups(ctx, table, page)
-		})
 }
 
 func (r *sectionReader) readParkingStats(ctx context.Context) []parking.Stats {

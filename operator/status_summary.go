@@ -7,11 +7,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
-const incompleteHeadline = "This page is incomplete"
-
 // cliHeadline returns the first line of the status command. Scripts match its wording.
 func (s *status) cliHeadline() string {
-	if headline := s.problemHeadline(thingsNeedYou); headline != "" {
+	if headline := s.problemHeadline(s.problems(), thingsNeedYou); headline != "" {
 		return headline
 	}
 	return "Nothing here needs you"
@@ -25,11 +23,12 @@ func (s *status) PageHeadline() string {
 	}
 
 	quiet := s.Quiet()
-	hasOtherProblems := slices.ContainsFunc(s.problems(), func(p problem) bool { return p.Kind != problemQuiet })
+	problems := s.problems()
+	hasOtherProblems := slices.ContainsFunc(problems, func(p problem) bool { return p.Kind != problemQuiet })
 	if len(quiet) > 0 && !hasOtherProblems && !s.isIncomplete() {
 		return display.Plural(len(quiet), "handler") + " went quiet"
 	}
-	if headline := s.problemHeadline(problemsNeedAttention); headline != "" {
+	if headline := s.problemHeadline(problems, problemsNeedAttention); headline != "" {
 		return headline
 	}
 
@@ -45,8 +44,8 @@ func (s *status) PageHeadline() string {
 
 // problemHeadline says how much needs attention. It returns "" if the lists are both complete and
 // empty. describe words the number of problems.
-func (s *status) problemHeadline(describe func(count int) string) string {
-	problems := s.problems().total()
+func (s *status) problemHeadline(list problemList, describe func(count int) string) string {
+	problems := list.total()
 	parkedEvents := s.countParked()
 	isIncomplete := s.isIncomplete()
 
@@ -56,7 +55,7 @@ func (s *status) problemHeadline(describe func(count int) string) string {
 	case problems > 0:
 		return describe(problems)
 	case isIncomplete:
-		return incompleteHeadline
+		return "This page is incomplete"
 	case parkedEvents > 0:
 		return display.Plural(parkedEvents, "parked event") + " will be retried"
 	default:
