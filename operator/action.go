@@ -86,7 +86,7 @@ type action struct {
 	// prepare loads the change's target. If there is none, it returns
 	// [errNothingToChange]. It may also reword the prompt, add a caution, or refuse with an error
 	// that wraps [errRefused].
-	prepare func(ctx context.Context, store Store, c *change) error
+	prepare func(ctx context.Context, store reader, c *change) error
 
 	apply applyFunc
 }

@@ -39,7 +39,7 @@ var notExecutedAction = action{
 	apply:   audited(applyNotExecuted),
 }
 
-func prepareExecuted(ctx context.Context, store Store, c *change) error {
+func prepareExecuted(ctx context.Context, store reader, c *change) error {
 	if err := prepareCall(ctx, store, c); err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func applyExecuted(ctx context.Context, store Store, c *change) (bool, error) {
 	return store.AnswerCall(ctx, c.Call.CallID, []byte(c.Answer))
 }
 
-func prepareNotExecuted(ctx context.Context, store Store, c *change) error {
+func prepareNotExecuted(ctx context.Context, store reader, c *change) error {
 	if err := prepareCall(ctx, store, c); err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func applyNotExecuted(ctx context.Context, store Store, c *change) (bool, error)
 
 // prepareCall sets c.Call, or returns an error if the call doesn't exist or may still be in
 // progress.
-func prepareCall(ctx context.Context, store Store, c *change) error {
+func prepareCall(ctx context.Context, store reader, c *change) error {
 	record, err := store.LookupCall(ctx, idempotency.CallID{Name: c.Owner, Key: c.ID})
 	if err != nil {
 		return err

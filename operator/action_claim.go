@@ -8,6 +8,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
+// undoCallbackAdvice ends each question about forgetting a final failure.
+const undoCallbackAdvice = "Undo the OnFinalFailure callback's writes first. " +
+	"Messages that the callback published aren't withdrawn, and any that it delayed will still go out. " +
+	"External calls keep their saved responses, so a payment that you've refunded needs a new operation key, " +
+	"or the handler will treat it as paid."
+
 // forgetAction gets its consequence from [prepareForget].
 var forgetAction = action{
 	Question: "Process this event again?",
@@ -41,7 +47,7 @@ var discardUnpublishedAction = action{
 	apply:   audited(applyDiscardUnpublished),
 }
 
-func prepareForget(ctx context.Context, store Store, c *change) error {
+func prepareForget(ctx context.Context, store reader, c *change) error {
 	if err := prepareClaim(ctx, store, c); err != nil {
 		return err
 	}
@@ -72,7 +78,7 @@ func applyForget(ctx context.Context, store Store, c *change) (bool, error) {
 	return store.Forget(ctx, c.Record.Key)
 }
 
-func prepareDiscardUnpublished(ctx context.Context, store Store, c *change) error {
+func prepareDiscardUnpublished(ctx context.Context, store reader, c *change) error {
 	if err := prepareClaim(ctx, store, c); err != nil {
 		return err
 	}
@@ -89,7 +95,7 @@ func applyDiscardUnpublished(ctx context.Context, store Store, c *change) (bool,
 	return true, nil
 }
 
-func prepareClaim(ctx context.Context, store Store, c *change) error {
+func prepareClaim(ctx context.Context, store reader, c *change) error {
 	record, err := store.Lookup(ctx, c.claimKey())
 	if err != nil {
 		return err

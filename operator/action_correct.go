@@ -30,7 +30,7 @@ var correctAction = action{
 	apply:   applyCorrect,
 }
 
-func prepareCorrect(ctx context.Context, store Store, c *change) error {
+func prepareCorrect(ctx context.Context, store reader, c *change) error {
 	if err := prepareParkedEvent(ctx, store, c); err != nil {
 		return err
 	}
@@ -58,8 +58,13 @@ func correctArgs(event *parkedEvent, path string) []string {
 
 // readCurrentPayload returns the payload that the handler would get now, which may be an earlier
 // correction.
-func readCurrentPayload(ctx context.Context, store Store, number int64) ([]byte, error) {
-	content, err := internalTable(store).Content(ctx, number, maxCorrectionBytes)
+func readCurrentPayload(ctx context.Context, store reader, number int64) ([]byte, error) {
+	table, err := store.Parking()
+	if err != nil {
+		return nil, err
+	}
+
+	content, err := table.Content(ctx, number, maxCorrectionBytes)
 	if err != nil {
 		return nil, err
 	}

@@ -64,7 +64,7 @@ func applyDiscardParked(ctx context.Context, store Store, c *change) (bool, erro
 	})
 }
 
-func prepareDiscardGroup(ctx context.Context, store Store, c *change) error {
+func prepareDiscardGroup(ctx context.Context, store reader, c *change) error {
 	if err := prepareParkedGroup(ctx, store, c); err != nil {
 		return err
 	}
@@ -79,14 +79,14 @@ func applyDiscardGroup(ctx context.Context, store Store, c *change) (bool, error
 	})
 }
 
-func prepareDiscardKey(ctx context.Context, store Store, c *change) error {
+func prepareDiscardKey(ctx context.Context, store reader, c *change) error {
 	if err := prepareParkedEvent(ctx, store, c); err != nil {
 		return err
 	}
 
 	c.Consequence += cannotUndoText(cmdline.Format("export", c.Parked.Name))
 
-	return withParking(store, func(table *parking.Table) error {
+	return withParking(store, func(table parkingTable) error {
 		// withParking ignores the error if the role loses access to the table. The change then goes
 		// ahead with the events read so far, so the queue is stored even after an error.
 		queue, err := readKeyQueue(ctx, table, c.Parked)

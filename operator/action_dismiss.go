@@ -3,7 +3,9 @@ package operator
 import (
 	"context"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
 var dismissAction = action{
@@ -38,7 +40,7 @@ var dismissGroupAction = action{
 	apply:   applyDismissGroup,
 }
 
-func prepareDismiss(ctx context.Context, store Store, c *change) error {
+func prepareDismiss(ctx context.Context, store reader, c *change) error {
 	failed, err := listFailures(ctx, store, c.ID, maxItems)
 	if err != nil {
 		return err
@@ -65,7 +67,7 @@ func applyDismiss(ctx context.Context, store Store, c *change) (bool, error) {
 	return failureLogOf(store).ForgetFailure(ctx, c.Failure.Key)
 }
 
-func prepareDismissGroup(ctx context.Context, store Store, c *change) error {
+func prepareDismissGroup(ctx context.Context, store reader, c *change) error {
 	group, err := findFailureGroup(ctx, store, c.Owner, c.ID, maxItems)
 	if err != nil {
 		return err
@@ -93,4 +95,10 @@ func applyDismissGroup(ctx context.Context, store Store, c *change) (bool, error
 		saveAuditRecord(ctx, store, f.EventID, audit.Subject{SubscriberID: f.SubscriberID, EventID: f.EventID})
 	}
 	return c.execution.events > 0, nil
+}
+
+// failureLogOf returns nil unless the store, or a store that it wraps, has a failure log.
+func failureLogOf(store Store) idempotency.FailureLog {
+	failureLog, _ := stores.Find[idempotency.FailureLog](store)
+	return failureLog
 }

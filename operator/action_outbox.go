@@ -3,8 +3,13 @@ package operator
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
 var discardOutboxAction = action{
@@ -26,7 +31,7 @@ var discardOutboxAction = action{
 	apply:   applyDiscardOutbox,
 }
 
-func prepareDiscardOutbox(ctx context.Context, store Store, c *change) error {
+func prepareDiscardOutbox(ctx context.Context, store reader, c *change) error {
 	// An empty number would select the first message, which may no longer be the one that the user
 	// saw.
 	if c.ID == "" {
@@ -46,7 +51,7 @@ func prepareDiscardOutbox(ctx context.Context, store Store, c *change) error {
 	return nil
 }
 
-func missingMessageError(ctx context.Context, store Store, name string) error {
+func missingMessageError(ctx context.Context, store reader, name string) error {
 	outboxName, isDelayed := outboxOfDelayedTable(ctx, store, name)
 	if !isDelayed {
 		return errNothingToChange
@@ -56,21 +61,127 @@ func missingMessageError(ctx context.Context, store Store, name string) error {
 		errRefused, name, discardTopicCommand(outboxName, "TOPIC", suggestedSavePath))
 }
 
-func applyDiscardOutbox(ctx context.Context, _ Store, c *change) (bool, error) {
+func applyDiscardOutbox(ctx context.Context, store Store, c *change) (bool, error) {
 	msg := c.OutboxMessage
 
-	existed, err := msg.db.Outboxes.Discard(ctx, msg.table, msg.Number, msg.Stamp)
+	// Once the message's shard is found, it doesn't matter if another one is down.
+	databases, err := databasesOf(ctx, store, allShards)
+	i := slices.IndexFunc(databases, func(db stores.Database) bool { return db.Shard == msg.DB.Shard })
+	if i < 0 {
+		return false, err
+	}
+
+	existed, err := databases[i].Outboxes.Discard(ctx, msg.Table, msg.Number, msg.Stamp)
 	if err != nil || !existed {
 		return false, err
 	}
 
-	saveAuditRecordIn(ctx, msg.db, msg.auditSubject())
+	saveAuditRecordIn(ctx, databases[i], outboxSubject(msg))
 	return true, nil
 }
 
-func (m outboxMessage) auditSubject() audit.Subject {
+func outboxSubject(m *outboxMessage) audit.Subject {
 	return audit.Subject{
 		EventID:  m.ID(),
 		Position: fmt.Sprintf("%s, number %d, for topic %s", m.Outbox, m.Number, m.Topic),
 	}
+}
+
+// topicDiscard is one use of discard-outbox --topic. It isn't one of the [actions], because it can
+// take minutes, and because no token could carry its selection from one request to the next.
+type topicDiscard struct {
+	Outbox string
+	Topic  string
+
+	// SavePath is empty if the messages aren't saved.
+	SavePath string
+
+	// These are set by [topicDiscard.prepare].
+	writer    writer
+	db        stores.Database
+	selection *outboxes.Selection
+}
+
+// topicCounts has the counts of an [outboxes.Selection], without the means to discard it.
+type topicCounts struct {
+	Waiting, Delayed int64
+	HasDelayedTable  bool
+	Discarded, Newer int64
+}
+
+// prepare passes each of the topic's messages to visit, and fails if there are none.
+func (d *topicDiscard) prepare(ctx context.Context, w writer, visit func(*outboxMessage) error) error {
+	// Once the outbox is found, it doesn't matter if another shard is down.
+	databases, shardsErr := databasesOf(ctx, w.store, allShards)
+
+	for _, db := range databases {
+		table, isInShard := strings.CutPrefix(d.Outbox, shardPrefix(db.Shard))
+		if !isInShard {
+			continue
+		}
+
+		selection, err := db.Outboxes.SelectTopic(ctx, table, d.Topic, func(msg outboxes.Message) error {
+			return visit(d.withTable(msg))
+		})
+		if err != nil {
+			return fmt.Errorf("%w: %w", errRefused, err)
+		}
+		if selection == nil {
+			continue
+		}
+		if selection.Waiting+selection.Delayed == 0 {
+			return fmt.Errorf("%w: the outbox has no messages for the topic %q, which has to match exactly",
+				errRefused, d.Topic)
+		}
+
+		d.writer = w
+		d.db = db
+		d.selection = selection
+		return nil
+	}
+
+	if outboxName, isDelayed := outboxOfDelayedTable(ctx, newReader(w.store), d.Outbox); isDelayed {
+		return fmt.Errorf("%w: %q is an outbox's table of delayed messages; "+
+			"to discard the topic's delayed messages along with those in the outbox, run: %s",
+			errRefused, d.Outbox, discardTopicCommand(outboxName, d.Topic, d.SavePath))
+	}
+	if shardsErr != nil {
+		return shardsErr
+	}
+	return fmt.Errorf(`%w: there is no outbox named %q; run "idempotency status" to list the outboxes`,
+		errRefused, d.Outbox)
+}
+
+// execute deletes the messages that were selected, and logs the outcome.
+func (d *topicDiscard) execute(ctx context.Context, user string) error {
+	err := d.selection.Discard(ctx, outboxes.Recorder{
+		Table:    d.db.Audit,
+		Author:   audit.AuthorFromContext(withAuthor(ctx, d.writer.store, user, discardOutboxName)),
+		Describe: func(msg outboxes.Message) audit.Subject { return outboxSubject(d.withTable(msg)) },
+	})
+
+	req := changeRequest{ActionName: discardOutboxName, Owner: d.Outbox}
+	d.writer.logChange(ctx, user, req, err, "topic", d.Topic, "messages", d.selection.Discarded)
+	return err
+}
+
+// Counts says how many messages were selected, and what has become of them.
+func (d *topicDiscard) Counts() topicCounts {
+	s := d.selection
+	return topicCounts{
+		Waiting:         s.Waiting,
+		Delayed:         s.Delayed,
+		HasDelayedTable: s.HasDelayedTable,
+		Discarded:       s.Discarded,
+		Newer:           s.Newer,
+	}
+}
+
+// withTable adds the name of the table that a message's number refers to.
+func (d *topicDiscard) withTable(msg outboxes.Message) *outboxMessage {
+	name := d.Outbox
+	if !msg.DueAt.IsZero() {
+		name += migrations.DelayedSuffix
+	}
+	return &outboxMessage{Outbox: name, Message: msg}
 }

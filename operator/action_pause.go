@@ -54,7 +54,7 @@ var resumeAction = action{
 	apply:   applyResume,
 }
 
-func preparePause(ctx context.Context, store Store, c *change) error {
+func preparePause(ctx context.Context, store reader, c *change) error {
 	// A pause is stored under prefixed subscriber IDs, so there must be room for the longer prefix.
 	maxLength := limits.MaxSubscriberIDLength - len(pause.RunningPrefix)
 	if err := event.CheckID(c.Owner, maxLength); err != nil {
@@ -80,7 +80,7 @@ func applyPause(ctx context.Context, store Store, c *change) (bool, error) {
 
 // prepareResume accepts a handler that isn't paused, so that scripts can be rerun. It doesn't
 // accept an unknown handler, or a mistyped ID would look like a success.
-func prepareResume(ctx context.Context, store Store, c *change) error {
+func prepareResume(ctx context.Context, store reader, c *change) error {
 	// If a shard is down, the other shards' statistics are returned along with the error. The error
 	// matters only if they don't mention the handler.
 	stats, statsErr := store.Stats(ctx)
@@ -107,7 +107,7 @@ func prepareResume(ctx context.Context, store Store, c *change) error {
 
 // pauseHistory names the users who may be relying on the current pause, because they asked for it
 // or deleted claims during it. It lists at most [perPage] changes, oldest first.
-func pauseHistory(ctx context.Context, store Store, subscriberID string, pausedAt time.Time) string {
+func pauseHistory(ctx context.Context, store reader, subscriberID string, pausedAt time.Time) string {
 	ctx, cancel := context.WithTimeout(ctx, sectionTimeout)
 	defer cancel()
 

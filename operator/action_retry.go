@@ -54,7 +54,7 @@ var retryAllAction = action{
 	apply:   applyRetryAll,
 }
 
-func prepareRetry(ctx context.Context, store Store, c *change) error {
+func prepareRetry(ctx context.Context, store reader, c *change) error {
 	if err := prepareParkedEvent(ctx, store, c); err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func applyRetry(ctx context.Context, store Store, c *change) (bool, error) {
 	})
 }
 
-func prepareRetryGroup(ctx context.Context, store Store, c *change) error {
+func prepareRetryGroup(ctx context.Context, store reader, c *change) error {
 	if err := prepareParkedGroup(ctx, store, c); err != nil {
 		return err
 	}
@@ -93,8 +93,8 @@ func applyRetryGroup(ctx context.Context, store Store, c *change) (bool, error) 
 	})
 }
 
-func prepareRetryAll(ctx context.Context, store Store, c *change) error {
-	stats, err := queryParking(store, func(table *parking.Table) (parking.Stats, error) {
+func prepareRetryAll(ctx context.Context, store reader, c *change) error {
+	stats, err := queryParking(store, func(table parkingTable) (parking.Stats, error) {
 		return findParkingStats(ctx, table, c.Owner)
 	})
 	if err != nil {
@@ -158,8 +158,8 @@ func (c *change) startedBulkRetry() bool {
 
 // areRetriesPaused reports whether the handler that parks its events under parkingName is paused.
 // It ignores errors, because the result only adds a hint about a retry that is already stored.
-func areRetriesPaused(ctx context.Context, store Store, parkingName string) bool {
-	table, err := parking.TableOf(store)
+func areRetriesPaused(ctx context.Context, store reader, parkingName string) bool {
+	table, err := store.Parking()
 	if err != nil {
 		return false
 	}

@@ -54,7 +54,7 @@ var skipAction = action{
 
 // prepareSkip checks that the event can be skipped. The caution about a parked event replaces the
 // one about an unknown handler, which replaces the one about an unknown event ID.
-func prepareSkip(ctx context.Context, store Store, c *change) error {
+func prepareSkip(ctx context.Context, store reader, c *change) error {
 	if err := checkSkippable(ctx, store, c.claimKey()); err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func prepareSkip(ctx context.Context, store Store, c *change) error {
 }
 
 // checkSkippable refuses invalid IDs, and events that already have a claim.
-func checkSkippable(ctx context.Context, store Store, key idempotency.Key) error {
+func checkSkippable(ctx context.Context, store reader, key idempotency.Key) error {
 	err := errors.Join(
 		event.CheckID(key.SubscriberID, limits.MaxSubscriberIDLength),
 		event.CheckID(key.EventID, limits.MaxEventIDLength),
@@ -110,7 +110,7 @@ func checkSkippable(ctx context.Context, store Store, key idempotency.Key) error
 // prepareSkipOfParked sets c.Parked if the event to skip turns out to be parked. A skip also works
 // without access to the parking tables. Any other query error is returned only if no event was
 // read.
-func prepareSkipOfParked(ctx context.Context, store Store, c *change) error {
+func prepareSkipOfParked(ctx context.Context, store reader, c *change) error {
 	events, err := listParkedUnder(ctx, store, c.claimKey())
 	if isParkingForbidden(err) {
 		c.Caution += " This database user can't see parked events. " +
@@ -132,14 +132,14 @@ func prepareSkipOfParked(ctx context.Context, store Store, c *change) error {
 	// The parked event proves that both IDs are real.
 	c.mayBeMistyped = false
 
-	return withParking(store, func(table *parking.Table) error {
+	return withParking(store, func(table parkingTable) error {
 		return c.Parked.loadNeighbors(ctx, table)
 	})
 }
 
 // listParkedUnder returns the parked messages that a claim for key would turn into duplicates.
-func listParkedUnder(ctx context.Context, store Store, key idempotency.Key) ([]parkedEvent, error) {
-	table, err := parking.TableOf(store)
+func listParkedUnder(ctx context.Context, store reader, key idempotency.Key) ([]parkedEvent, error) {
+	table, err := store.Parking()
 	if err != nil {
 		return nil, err
 	}
@@ -211,7 +211,7 @@ func claimAsSkipped(ctx context.Context, store Store, c *change) (bool, error) {
 	recheckCtx, cancelRecheck := context.WithTimeout(ctx, skipRecheckTimeout)
 	defer cancelRecheck()
 
-	newlyParked, _ := listParkedUnder(recheckCtx, store, c.claimKey())
+	newlyParked, _ := listParkedUnder(recheckCtx, newReader(store), c.claimKey())
 	if len(newlyParked) > 0 {
 		return false, tx.Rollback(ctx)
 	}

@@ -45,7 +45,7 @@ func (c call) State() string {
 
 // findCalls returns the calls whose ID, in the form "name/key", equals id. Names and operation keys
 // may contain slashes themselves, so each slash is tried as the separator.
-func findCalls(ctx context.Context, store Store, id string) ([]call, error) {
+func findCalls(ctx context.Context, store reader, id string) ([]call, error) {
 	if !isStorable(id) {
 		return nil, nil
 	}

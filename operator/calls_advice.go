@@ -18,7 +18,7 @@ const changedRequestAdvice = "If the request changed by mistake, fix the handler
 // explainCall returns the ID of the call that an event's error names, and what to do before
 // retrying the event. Both are empty if there is no such call, since a handler's own error may read
 // like that of a call.
-func explainCall(ctx context.Context, store Store, errorText string) (id, advice string) {
+func explainCall(ctx context.Context, store reader, errorText string) (id, advice string) {
 	id = fault.ParseCallID(errorText)
 	if id == "" {
 		return "", ""

@@ -37,6 +37,17 @@ var (
 	errAlreadyAnswered = fmt.Errorf("%w: the call already has", errRefused)
 )
 
+// writer holds the store that changes are made to. Only this package can get at it, so a front end
+// can write only by executing a change that it has prepared.
+type writer struct {
+	store Store
+}
+
+// newWriter returns a [writer] for store.
+func newWriter(store Store) writer {
+	return writer{store: store}
+}
+
 // changeRequest is what the user asked for, from a command line or an HTTP request.
 type changeRequest struct {
 	// ActionName is a key in [actions].
@@ -121,7 +132,7 @@ type confirmation struct {
 
 // prepareChange loads what the user needs to see before deciding. It returns [errNothingToChange]
 // if the target doesn't exist.
-func prepareChange(ctx context.Context, store Store, req changeRequest) (*change, error) {
+func prepareChange(ctx context.Context, store reader, req changeRequest) (*change, error) {
 	if !isStorable(req.Owner) || !isStorable(req.ID) {
 		return nil, errNothingToChange
 	}
@@ -137,7 +148,7 @@ func prepareChange(ctx context.Context, store Store, req changeRequest) (*change
 }
 
 // execute applies a change that was just prepared, provided that the confirmation covers it.
-func (c *change) execute(ctx context.Context, store Store, confirmed confirmation) error {
+func (c *change) execute(ctx context.Context, w writer, confirmed confirmation) error {
 	if err := c.checkConfirmation(confirmed); err != nil {
 		return err
 	}
@@ -145,9 +156,9 @@ func (c *change) execute(ctx context.Context, store Store, confirmed confirmatio
 		c.execution.token = confirmed.seenVersion
 	}
 
-	ctx = withAuthor(ctx, store, confirmed.user, c.ActionName)
+	ctx = withAuthor(ctx, w.store, confirmed.user, c.ActionName)
 	return withTimeout(ctx, c.timeout(confirmed), func(ctx context.Context) error {
-		changed, err := c.apply(ctx, store, c)
+		changed, err := c.apply(ctx, w.store, c)
 		if err != nil {
 			return err
 		}

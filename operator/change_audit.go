@@ -85,3 +85,11 @@ func saveAuditRecordIn(ctx context.Context, db stores.Database, subject audit.Su
 		author.OnSaveError([]audit.Subject{subject}, err)
 	}
 }
+
+// databasesOf returns the database that an event ID or operation key belongs to, or every database
+// if routingID is [allShards]. A custom store has none.
+func databasesOf(ctx context.Context, store Store, routingID string) ([]stores.Database, error) {
+	return stores.Gather(ctx, store, routingID, func(_ context.Context, db stores.Database) ([]stores.Database, error) {
+		return []stores.Database{db}, nil
+	})
+}

@@ -6,16 +6,15 @@ import (
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 // listChanges returns a handler's audit records, newest first. The limit applies to each shard.
-func listChanges(ctx context.Context, store Store, subscriberID string, limit int) ([]audit.Change, error) {
-	list := func(ctx context.Context, db stores.Database) ([]audit.Change, error) {
+func listChanges(ctx context.Context, store reader, subscriberID string, limit int) ([]audit.Change, error) {
+	list := func(ctx context.Context, db database) ([]audit.Change, error) {
 		return db.Audit.List(ctx, subscriberID, limit)
 	}
-	changes, err := stores.Gather(ctx, store, allShards, list)
+	changes, err := gather(ctx, store, allShards, list)
 
 	slices.SortStableFunc(changes, newestChangeFirst)
 	return changes, err

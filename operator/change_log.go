@@ -3,11 +3,17 @@ package operator
 import (
 	"context"
 	"log/slog"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
 // logChange writes the outcome of a request to the application log. details are further key-value
 // pairs, from [change.logDetails].
-func logChange(ctx context.Context, store Store, user string, req changeRequest, err error, details ...any) {
+func (w writer) logChange(ctx context.Context, user string, req changeRequest, err error, details ...any) {
 	level := slog.LevelInfo
 	if err != nil {
 		level = slog.LevelError
@@ -23,7 +29,7 @@ func logChange(ctx context.Context, store Store, user string, req changeRequest,
 	}
 	args = append(args, details...)
 
-	loggerOf(store).Log(ctx, level, "idempotency: operator made a change", args...)
+	loggerOf(w.store).Log(ctx, level, "idempotency: operator made a change", args...)
 }
 
 func (c *change) logDetails() []any {
@@ -41,4 +47,23 @@ func (c *change) logDetails() []any {
 		args = append(args, "events", c.execution.events, "token", c.execution.token)
 	}
 	return args
+}
+
+// loggedStore attaches a logger to a store, because [Handler] and [Run] take no options.
+type loggedStore struct {
+	Store
+	logger watermill.LoggerAdapter
+}
+
+// Unwrap lets [stores.Find] reach the optional interfaces of the wrapped store.
+func (s *loggedStore) Unwrap() idempotency.Operator {
+	return s.Store
+}
+
+// loggerOf returns the logger that was passed to [WithLogger], or the default logger.
+func loggerOf(store Store) *slog.Logger {
+	if logged, ok := stores.Find[*loggedStore](store); ok {
+		return logs.To(logged.logger)
+	}
+	return logs.To(nil)
 }

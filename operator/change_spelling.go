@@ -14,7 +14,7 @@ import (
 // warnIfUnknownHandler sets a caution if the database has no trace of a handler with the change's
 // subscriber ID. It never refuses the change, because a typo looks the same as a new handler, or
 // one whose first event hangs.
-func (c *change) warnIfUnknownHandler(ctx context.Context, store Store) {
+func (c *change) warnIfUnknownHandler(ctx context.Context, store reader) {
 	// If a shard is down, the other shards' statistics are returned along with the error.
 	stats, err := store.Stats(ctx)
 	similar := similarSubscribers(ctx, store, stats, c.Owner)
@@ -37,7 +37,7 @@ func (c *change) warnIfUnknownHandler(ctx context.Context, store Store) {
 
 // suggestSubscriber returns a line to add to a failed command's output if the user seems to have
 // mistyped a subscriber ID or left out its prefix. Otherwise, it returns "".
-func suggestSubscriber(ctx context.Context, store Store, typed string) string {
+func suggestSubscriber(ctx context.Context, store reader, typed string) string {
 	// A suggestion is optional, so it makes do with whatever can be read.
 	stats, _ := queryWithTimeout(ctx, sectionTimeout, store.Stats)
 	similar := similarSubscribers(ctx, store, stats, typed)
@@ -70,7 +70,7 @@ func similarIDsHint(similar []string) string {
 
 // similarSubscribers returns the IDs of real handlers that equal or resemble the typed ID. It
 // ignores errors, because a pause or a skip needs only the table of claims.
-func similarSubscribers(ctx context.Context, store Store, stats []idempotency.SubscriberStats, typed string) []string {
+func similarSubscribers(ctx context.Context, store reader, stats []idempotency.SubscriberStats, typed string) []string {
 	ctx, cancel := context.WithTimeout(ctx, sectionTimeout)
 	defer cancel()
 

@@ -8,7 +8,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -27,12 +26,12 @@ func statsOf(stats []idempotency.SubscriberStats, subscriberID string) idempoten
 // discarded and skipped events. It falls back to newestClaim after an error, and for a custom
 // store, which can't tell them apart.
 func readLastProcessed(
-	ctx context.Context, store Store, subscriberID string, newestClaim time.Time,
+	ctx context.Context, store reader, subscriberID string, newestClaim time.Time,
 ) (time.Time, error) {
-	query := func(ctx context.Context, db stores.Database) ([]time.Time, error) {
+	query := func(ctx context.Context, db database) ([]time.Time, error) {
 		return db.Queries.LastProcessed(ctx, subscriberID)
 	}
-	times, err := stores.Gather(ctx, store, allShards, query)
+	times, err := gather(ctx, store, allShards, query)
 	if err != nil || len(times) == 0 {
 		return newestClaim, err
 	}
@@ -75,4 +74,18 @@ func claimCount(claims int64) string {
 		return display.Count(claims)
 	}
 	return "~" + display.Count(claims)
+}
+
+// countClaims counts the claims that a handler made in a period, across all shards. The count is
+// exact until it reaches limit. For a custom store, it's 0.
+func countClaims(ctx context.Context, store reader, subscriberID string, from, to time.Time, limit int) (int, error) {
+	counts, err := gather(ctx, store, allShards, func(ctx context.Context, db database) ([]int, error) {
+		return db.Queries.CountUpTo(ctx, subscriberID, from, to, limit)
+	})
+
+	total := 0
+	for _, count := range counts {
+		total += count
+	}
+	return total, err
 }

@@ -9,28 +9,10 @@ import (
 	"strings"
 )
 
-// Run executes the CLI command in args and writes the result to out. Use it to embed the
-// idempotency CLI in your service as a subcommand. It offers the same views and actions as
-// [Handler]. Pass --help to list all the commands, or add it to a command to see that command's
-// description. The commands include:
-//
-//	status
-//	event order-placed/O-104
-//	retry shipping.create-label order-placed/O-104
-//	retry-all shipping.create-label
-//	discard-parked shipping.create-label order-placed/O-104
-//
-// Before making a change, Run describes it and waits to read the line "yes" from in, unless args
-// includes --yes. Each change is recorded and logged under the current operating system user's
-// name.
-//
-// Run returns an error if the command fails or the change isn't confirmed. If the status command
-// can read only some of the data, it prints what it has before returning an error.
-//
-// See the [CLI reference] for selecting events, scripting and JSON output.
-//
-// [CLI reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/operator.md#cli
-func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.Writer) error {
+// runCLI executes the command in args, as operator.Run describes.
+func runCLI(
+	ctx context.Context, store reader, writer writer, args []string, in io.Reader, out io.Writer,
+) error {
 	flags, words, err := parseArgs(args)
 	if errors.Is(err, flag.ErrHelp) {
 		return printHelp(out, words)
@@ -45,7 +27,7 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 		return runHelp(out, words[1:])
 	}
 
-	c := &cli{printer: printer{out: out}, store: store, in: in, flags: flags}
+	c := &cli{printer: printer{out: out}, store: store, writer: writer, in: in, flags: flags}
 	return c.run(ctx, words[0], words[1:])
 }
 
@@ -53,9 +35,10 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 type cli struct {
 	printer
 
-	store Store
-	in    io.Reader
-	flags cliFlags
+	store  reader
+	writer writer
+	in     io.Reader
+	flags  cliFlags
 }
 
 // run runs a command, and warns about any stray whitespace in its IDs.

@@ -62,7 +62,7 @@ func (c *cli) runListFinalFailures(ctx context.Context, subscriberID string, sin
 
 // readFailedEvents returns the latest failure of each event that has failed for good since a time,
 // with its state. It returns an error for a subscriber ID that the database doesn't know.
-func readFailedEvents(ctx context.Context, store Store, subscriberID string, since time.Time) ([]finalFailure, error) {
+func readFailedEvents(ctx context.Context, store reader, subscriberID string, since time.Time) ([]finalFailure, error) {
 	return queryWithTimeout(ctx, exportTimeout, func(ctx context.Context) ([]finalFailure, error) {
 		failures, readErr := readFinalFailures(ctx, store, subscriberID, since, noRowLimit)
 		if len(failures) == 0 && readErr == nil {

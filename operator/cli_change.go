@@ -121,7 +121,7 @@ func (c *cli) executeAndReport(ctx context.Context, prepared *change, confirmed 
 
 	// A bulk change can fail partway through, and what it did until then still has to be reported.
 	if err == nil || prepared.execution.events > 0 {
-		logChange(ctx, c.store, osUserName(), prepared.changeRequest, err, c.printable(prepared).logDetails()...)
+		c.writer.logChange(ctx, osUserName(), prepared.changeRequest, err, c.printable(prepared).logDetails()...)
 		c.reportChange(ctx, prepared)
 	}
 	return err
@@ -135,7 +135,7 @@ func (c *cli) execute(ctx context.Context, prepared *change, confirmed confirmat
 
 	confirmed.user = osUserName()
 	confirmed.skipTimeout = cliSkipTimeout
-	err := prepared.execute(ctx, c.store, confirmed)
+	err := prepared.execute(ctx, c.writer, confirmed)
 
 	// This error quotes the stored answer, which has to stay hidden.
 	if c.flags.noPayloads && errors.Is(err, errAlreadyAnswered) {

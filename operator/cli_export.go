@@ -59,7 +59,7 @@ func (c *cli) runExport(ctx context.Context, nameOrID, groupID string) error {
 
 // exporter streams the elements of an export, keeping only one message in memory at a time.
 type exporter struct {
-	store      Store
+	store      reader
 	array      jsonArrayWriter
 	nameOrID   string
 	groupID    string
@@ -91,7 +91,7 @@ func (e *exporter) writeFailures(ctx context.Context) error {
 }
 
 func (e *exporter) writeAllParked(ctx context.Context) error {
-	table, err := parking.TableOf(e.store)
+	table, err := e.store.Parking()
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (e *exporter) writeAllParked(ctx context.Context) error {
 }
 
 // writeParkedEvent takes a copy of the event, so that its message can be freed once it's written.
-func (e *exporter) writeParkedEvent(ctx context.Context, table *parking.Table, event parkedEvent) error {
+func (e *exporter) writeParkedEvent(ctx context.Context, table parkingTable, event parkedEvent) error {
 	if !e.noPayloads {
 		err := withTimeout(ctx, exportTimeout, func(ctx context.Context) error {
 			return event.loadContent(ctx, table, math.MaxInt)

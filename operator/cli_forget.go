@@ -16,11 +16,6 @@ const (
 		"Discarded and skipped events keep their claims, and external calls keep their saved responses."
 
 	deletedClaimsFormat = "Deleted: %s. The events will be processed again only if the broker redelivers them.\n"
-
-	// undoNewWritesHint ends every error after which the handler may process more events. If their
-	// claims are later deleted without their writes being undone, those events are applied twice.
-	undoNewWritesHint = "If you've already undone the handler's writes, " +
-		"also undo any that it has made since then before you run this command again"
 )
 
 // runForgetSince deletes a paused handler's claims from the --since time onward, so that those
@@ -31,7 +26,7 @@ func (c *cli) runForgetSince(ctx context.Context, subscriberID string) error {
 	if err != nil {
 		return err
 	}
-	claims, err := newClaimRange(ctx, c.store, subscriberID, since)
+	claims, err := prepareForgetSince(ctx, c.writer, subscriberID, since)
 	if err != nil {
 		return err
 	}
@@ -104,11 +99,7 @@ func (c *cli) showKeptEvents(ctx context.Context, claims *claimRange, kept int64
 }
 
 func (c *cli) executeForget(ctx context.Context, claims *claimRange) error {
-	userName := osUserName()
-	result, err := claims.forget(withAuthor(ctx, c.store, userName, forgetSinceName))
-
-	req := changeRequest{ActionName: forgetSinceName, Owner: claims.subscriberID, ID: c.flags.since}
-	logChange(ctx, c.store, userName, req, err)
+	result, err := claims.execute(ctx, osUserName(), c.flags.since)
 
 	// The deletion can fail partway through, and the claims deleted until then stay deleted.
 	if err == nil || result.deleted > 0 {

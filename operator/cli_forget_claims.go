@@ -13,13 +13,18 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
+// undoNewWritesHint ends every error after which the handler may process more events. If their
+// claims are later deleted without their writes being undone, those events are applied twice.
+const undoNewWritesHint = "If you've already undone the handler's writes, " +
+	"also undo any that it has made since then before you run this command again"
+
 var errNoTables = fmt.Errorf("%w: this store doesn't give access to the library's tables; "+
 	"if it wraps another store, give it an Unwrap method", errRefused)
 
 // claimRange is the set of claims that forget --since works on: those of the events that one
 // handler has processed since a given time, in all shards.
 type claimRange struct {
-	store        Store
+	writer       writer
 	databases    []stores.Database
 	subscriberID string
 	since        time.Time
@@ -41,8 +46,9 @@ type forgetResult struct {
 	kept int64
 }
 
-func newClaimRange(ctx context.Context, store Store, subscriberID string, since time.Time) (*claimRange, error) {
-	databases, err := databasesOf(ctx, store, allShards)
+// prepareForgetSince returns the claims that a handler has made since a time.
+func prepareForgetSince(ctx context.Context, w writer, subscriberID string, since time.Time) (*claimRange, error) {
+	databases, err := databasesOf(ctx, w.store, allShards)
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +56,16 @@ func newClaimRange(ctx context.Context, store Store, subscriberID string, since 
 		return nil, errNoTables
 	}
 
-	return &claimRange{store: store, databases: databases, subscriberID: subscriberID, since: since}, nil
+	return &claimRange{writer: w, databases: databases, subscriberID: subscriberID, since: since}, nil
+}
+
+// execute deletes the claims and logs the outcome. typedSince is the time as the user entered it.
+func (r *claimRange) execute(ctx context.Context, user, typedSince string) (forgetResult, error) {
+	result, err := r.forget(withAuthor(ctx, r.writer.store, user, forgetSinceName))
+
+	req := changeRequest{ActionName: forgetSinceName, Owner: r.subscriberID, ID: typedSince}
+	r.writer.logChange(ctx, user, req, err)
+	return result, err
 }
 
 // forget deletes the claims. ctx must come from [withAuthor].
@@ -59,7 +74,7 @@ func (r *claimRange) forget(ctx context.Context) (forgetResult, error) {
 
 	// The check before the prompt isn't enough. The user may have taken a long time to confirm, and
 	// that check relied on the local clock.
-	if _, err := waitUntilStopped(ctx, r.store, r.subscriberID); err != nil {
+	if _, err := r.writer.waitUntilStopped(ctx, r.subscriberID); err != nil {
 		return result, err
 	}
 	if _, err := r.checkSafeToForget(ctx); err != nil {
@@ -96,7 +111,9 @@ func (r *claimRange) forget(ctx context.Context) (forgetResult, error) {
 // ones that are about to be replayed. An idle handler can get its next event at any moment, so only
 // a pause proves that it has stopped.
 func (r *claimRange) checkSafeToForget(ctx context.Context) (*pausedHandler, error) {
-	paused, err := findPause(ctx, r.store, r.subscriberID)
+	store := newReader(r.writer.store)
+
+	paused, err := findPause(ctx, store, r.subscriberID)
 	if err != nil {
 		return nil, err
 	}
@@ -104,21 +121,21 @@ func (r *claimRange) checkSafeToForget(ctx context.Context) (*pausedHandler, err
 		return nil, fmt.Errorf("%w: the handler isn't paused, so new events could be processed "+
 			"ahead of the replayed ones; run \"%s\" first, even if the service is stopped. %s.%s",
 			errRefused, cmdline.Format(pauseName, r.subscriberID), undoNewWritesHint,
-			suggestSubscriber(ctx, r.store, r.subscriberID))
+			suggestSubscriber(ctx, store, r.subscriberID))
 	}
 	if !paused.hasStopped() {
 		return nil, fmt.Errorf("%w: the handler %s Wait until the handler has stopped. %s",
 			errRefused, paused.State(), undoNewWritesHint)
 	}
 
-	if err := r.checkNothingParked(ctx); err != nil {
+	if err := r.checkNothingParked(ctx, store); err != nil {
 		return nil, err
 	}
 	return paused, nil
 }
 
-func (r *claimRange) checkNothingParked(ctx context.Context) error {
-	return withParking(r.store, func(table *parking.Table) error {
+func (r *claimRange) checkNothingParked(ctx context.Context, store reader) error {
+	return withParking(store, func(table parkingTable) error {
 		events, err := table.List(ctx, parking.Query{SubscriberID: r.subscriberID, Limit: 1})
 		if len(events) > 0 {
 			return fmt.Errorf("%w: the handler has parked events, "+
@@ -147,4 +164,58 @@ func (r *claimRange) count(ctx context.Context) (claimCounts, error) {
 		counts.kept += unpublished
 	}
 	return counts, nil
+}
+
+// failedClaims is the set of claims that forget --since --final-failures works on. Unlike a
+// [claimRange], it needs no pause: it deletes only the claims that the user has been shown, and
+// their events have already been overtaken.
+type failedClaims struct {
+	// Failures has each event that has failed for good, whether or not it still has that claim.
+	Failures []finalFailure
+
+	writer       writer
+	subscriberID string
+}
+
+// prepareForgetFailed returns the claims that a handler's final failures have left since a time.
+func prepareForgetFailed(ctx context.Context, w writer, subscriberID string, since time.Time) (*failedClaims, error) {
+	store := newReader(w.store)
+	if !store.HasDatabases() {
+		return nil, errNoTables
+	}
+
+	failures, err := readFailedEvents(ctx, store, subscriberID, since)
+	if err != nil {
+		return nil, err
+	}
+	return &failedClaims{Failures: failures, writer: w, subscriberID: subscriberID}, nil
+}
+
+// execute deletes the claims and logs the outcome. It returns the number of claims that it has
+// deleted, even on error. typedSince is the time as the user entered it.
+func (f *failedClaims) execute(ctx context.Context, user, typedSince string) (int, error) {
+	// Each event gets the audit record that forgetting it alone would leave.
+	deleted, err := f.forget(withAuthor(ctx, f.writer.store, user, forgetName))
+
+	req := changeRequest{ActionName: forgetName, Owner: f.subscriberID}
+	f.writer.logChange(ctx, user, req, err, "final_failures_since", typedSince, "events", deleted)
+	return deleted, err
+}
+
+func (f *failedClaims) forget(ctx context.Context) (int, error) {
+	databases, err := databasesOf(ctx, f.writer.store, allShards)
+	if err != nil {
+		return 0, err
+	}
+
+	stillFailed := inState(f.Failures, finalStateFailed)
+	var total int
+	for _, db := range databases {
+		deleted, err := db.Queries.ForgetUnchanged(ctx, claimsIn(db.Shard, stillFailed))
+		total += deleted
+		if err != nil {
+			return total, err
+		}
+	}
+	return total, nil
 }

@@ -76,13 +76,13 @@ func idSpellings(id string) []string {
 
 // resolveID returns the request's ID in the form that its action expects. For a parked event,
 // that's the event's number.
-func resolveID(ctx context.Context, store Store, req changeRequest) (string, error) {
+func resolveID(ctx context.Context, store reader, req changeRequest) (string, error) {
 	if kind := actions[req.ActionName].kind; kind != kindParked && kind != kindKey {
 		return req.ID, nil
 	}
 
 	return queryWithTimeout(ctx, changeTimeout, func(ctx context.Context) (string, error) {
-		return queryParking(store, func(table *parking.Table) (string, error) {
+		return queryParking(store, func(table parkingTable) (string, error) {
 			return findParkedNumber(ctx, table, req.Owner, req.ID)
 		})
 	})
@@ -90,7 +90,7 @@ func resolveID(ctx context.Context, store Store, req changeRequest) (string, err
 
 // findParkedNumber returns the number of the handler's parked event that has id as its number or
 // event ID. It returns "" if no event matches, and refuses to choose if several do.
-func findParkedNumber(ctx context.Context, table *parking.Table, owner, id string) (string, error) {
+func findParkedNumber(ctx context.Context, table parkingTable, owner, id string) (string, error) {
 	if id == "" {
 		return "", nil
 	}
@@ -121,7 +121,7 @@ func findParkedNumber(ctx context.Context, table *parking.Table, owner, id strin
 
 // checkSubscriberExists returns an error unless the handler has claims or failed events, or has
 // ever run with parking. It keeps a mistyped ID from looking like an empty result.
-func checkSubscriberExists(ctx context.Context, store Store, id string) error {
+func checkSubscriberExists(ctx context.Context, store reader, id string) error {
 	stats, statsErr := store.Stats(ctx)
 	failed, failuresErr := listFailures(ctx, store, anyEventID, maxItems)
 	names, parkingErr := listParkingNames(ctx, store)

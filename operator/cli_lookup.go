@@ -8,7 +8,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // maxJSONPayloadBytes is how much of a payload --json prints. That's how users get a payload that
@@ -34,14 +33,14 @@ func (c *cli) runParked(ctx context.Context, numberOrID string) error {
 		return nil
 	}
 
-	return withParking(c.store, func(table *parking.Table) error {
+	return withParking(c.store, func(table parkingTable) error {
 		return c.showKeyTokens(ctx, table, result.Parked)
 	})
 }
 
 // showKeyTokens prints a discard-key token for each event that has others waiting behind it. With
 // the token, a script can back up the events and then discard exactly those.
-func (c *cli) showKeyTokens(ctx context.Context, table *parking.Table, events []parkedEvent) error {
+func (c *cli) showKeyTokens(ctx context.Context, table parkingTable, events []parkedEvent) error {
 	for _, event := range events {
 		if event.Behind == 0 {
 			continue

@@ -3,115 +3,112 @@ package operator
 import (
 	"context"
 	"errors"
-	"fmt"
-	"strconv"
-	"strings"
 	"time"
-	"unicode/utf8"
 
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
-	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
-const (
-	// allShards makes [stores.Gather] query every database, rather than only the one that an event
-	// ID or operation key belongs to.
-	allShards = ""
+// allShards makes [gather] query every database, rather than only the one that an event ID or
+// operation key belongs to.
+const allShards = ""
 
-	// databaseNameTimeout is short because the name is read last, when the user may already have
-	// waited for an unresponsive database.
-	databaseNameTimeout = time.Second
-)
+// reader is the read-only side of a store.
+type reader struct {
+	storeQueries
 
-// withTimeout runs do with a deadline. If do fails after the deadline, its error is replaced with
-// one that tells the user what to look for. Refusals are kept, since they already say what to do.
-func withTimeout(ctx context.Context, timeout time.Duration, do func(ctx context.Context) error) error {
+	store idempotency.Operator
+}
+
+type storeQueries interface {
+	Lookup(ctx context.Context, key idempotency.Key) (*idempotency.Record, error)
+	Find(ctx context.Context, eventID string) ([]*idempotency.Record, error)
+	Stats(ctx context.Context) ([]idempotency.SubscriberStats, error)
+	Activity(ctx context.Context, subscriberID string, period time.Duration, n int) ([]int64, error)
+	LookupCall(ctx context.Context, id idempotency.CallID) (*idempotency.CallRecord, error)
+	OpenCalls(ctx context.Context, name string, olderThan time.Duration, limit int) ([]idempotency.CallRecord, error)
+	Unpublished(
+		ctx context.Context, subscriberID string, olderThan time.Duration, limit int,
+	) ([]idempotency.UnpublishedEvent, error)
+}
+
+// newReader returns the read-only side of store.
+func newReader(store idempotency.Operator) reader {
+	return reader{storeQueries: store, store: store}
+}
+
+// Failed reads the store's [idempotency.FailureLog]. If neither the store nor a store that it wraps
+// has one, the error is [errors.ErrUnsupported].
+func (r reader) Failed(ctx context.Context, eventID string, limit int) ([]idempotency.FailedEvent, error) {
+	failureLog, ok := stores.Find[idempotency.FailureLog](r.store)
+	if !ok {
+		return nil, errors.ErrUnsupported
+	}
+	return failureLog.Failed(ctx, eventID, limit)
+}
+
+// HasDatabases reports whether [gather] has anything to query. A custom store has no databases.
+func (r reader) HasDatabases() bool {
+	_, ok := stores.Find[stores.Source](r.store)
+	return ok
+}
+
+// IsUnreachable reports whether all of the store's databases fail a query that needs no table.
+func (r reader) IsUnreachable(ctx context.Context, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	err := do(ctx)
-	if err == nil || errors.Is(err, errRefused) {
-		return err
-	}
-	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("the database took longer than %v to respond; check for a locked table or heavy load",
-			timeout)
-	}
-	return err
-}
-
-// queryWithTimeout is [withTimeout] for a function that returns a value. A partial value is
-// returned along with the error.
-func queryWithTimeout[T any](
-	ctx context.Context, timeout time.Duration, query func(ctx context.Context) (T, error),
-) (T, error) {
-	var value T
-	err := withTimeout(ctx, timeout, func(ctx context.Context) error {
-		var err error
-		value, err = query(ctx)
-		return err
-	})
-	return value, err
-}
-
-// databasesOf returns the database that an event ID or operation key belongs to, or every database
-// if routingID is [allShards]. A custom store has none.
-func databasesOf(ctx context.Context, store Store, routingID string) ([]stores.Database, error) {
-	return stores.Gather(ctx, store, routingID, func(_ context.Context, db stores.Database) ([]stores.Database, error) {
-		return []stores.Database{db}, nil
-	})
-}
-
-// readDatabaseName returns the name of the store's database, or a list of names if the store is
-// sharded. The name is empty for a custom store, and incomplete after an error.
-func readDatabaseName(ctx context.Context, store Store) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, databaseNameTimeout)
-	defer cancel()
-
-	names, err := stores.Gather(ctx, store, allShards, func(ctx context.Context, db stores.Database) ([]string, error) {
-		name, err := db.Queries.Name(ctx)
-		if db.Shard != "" {
-			name = db.Shard + ": " + name
-		}
-		return []string{name}, err
-	})
-	return display.Truncate(strings.Join(names, "; "), display.MaxSummary), err
-}
-
-// isUnreachable reports whether all of the store's databases fail a query that needs no table.
-func isUnreachable(ctx context.Context, store Store) bool {
-	ctx, cancel := context.WithTimeout(ctx, sectionTimeout)
-	defer cancel()
-
-	responses, err := stores.Gather(ctx, store, allShards, func(ctx context.Context, db stores.Database) ([]string, error) {
+	ping := func(ctx context.Context, db stores.Database) ([]string, error) {
 		return db.Tables.ReadStrings(ctx, "select 1")
-	})
+	}
+	responses, err := stores.Gather(ctx, r.store, allShards, ping)
 	return err != nil && len(responses) == 0
 }
 
-// countClaims counts the claims that a handler made in a period, across all shards. The count is
-// exact until it reaches limit. For a custom store, it's 0.
-func countClaims(ctx context.Context, store Store, subscriberID string, from, to time.Time, limit int) (int, error) {
-	counts, err := stores.Gather(ctx, store, allShards, func(ctx context.Context, db stores.Database) ([]int, error) {
-		return db.Queries.CountUpTo(ctx, subscriberID, from, to, limit)
+// database is the read-only side of a [stores.Database].
+type database struct {
+	Shard    string
+	Audit    struct{ auditQueries }
+	Outboxes struct{ outboxQueries }
+	Queries  struct{ claimQueries }
+	Search   *search.Searcher
+}
+
+type auditQueries interface {
+	Find(ctx context.Context, id string, limit int) ([]audit.Change, error)
+	List(ctx context.Context, subscriberID string, limit int) ([]audit.Change, error)
+	FindFinalFailures(ctx context.Context, eventIDs []string) ([]audit.Change, error)
+	ListFinalFailures(ctx context.Context, subscriberID string, since time.Time, limit int) ([]audit.Change, error)
+}
+
+type outboxQueries interface {
+	ListReadable(ctx context.Context) ([]idempotency.OutboxStats, error)
+	Message(ctx context.Context, name string, number int64, maxBytes int) (*outboxes.Message, error)
+	Failure(ctx context.Context, name string) (*outboxes.Failure, *outboxes.Message, error)
+	IsMoving(ctx context.Context, name string, cutoff time.Time) (bool, error)
+	HasDelayedTable(ctx context.Context, name string) (bool, error)
+}
+
+type claimQueries interface {
+	Name(ctx context.Context) (string, error)
+	LastProcessed(ctx context.Context, subscriberID string) ([]time.Time, error)
+	LookupAll(ctx context.Context, subscriberID string, eventIDs []string) ([]*idempotency.Record, error)
+	CountUpTo(ctx context.Context, subscriberID string, from, to time.Time, limit int) ([]int, error)
+	CountBetween(ctx context.Context, subscriberID string, from, to time.Time, parts int) ([][]int64, error)
+}
+
+// gather is [stores.Gather] for queries that only read.
+func gather[T any](
+	ctx context.Context, r reader, routingID string, query func(ctx context.Context, db database) ([]T, error),
+) ([]T, error) {
+	return stores.Gather(ctx, r.store, routingID, func(ctx context.Context, db stores.Database) ([]T, error) {
+		readOnly := database{Shard: db.Shard, Search: db.Search}
+		readOnly.Audit.auditQueries = db.Audit
+		readOnly.Outboxes.outboxQueries = db.Outboxes
+		readOnly.Queries.claimQueries = db.Queries
+		return query(ctx, readOnly)
 	})
-
-	total := 0
-	for _, count := range counts {
-		total += count
-	}
-	return total, err
-}
-
-// isStorable reports whether a database accepts text as a string. Other text can't match anything,
-// and querying for it would return an error rather than an empty result.
-func isStorable(text string) bool {
-	return utf8.ValidString(text) && !strings.ContainsRune(text, 0)
-}
-
-// parseNumber returns 0 if text isn't a number, and the nearest int64 if it's out of range. No
-// parked event or outbox message has such a number, so bad input simply matches nothing.
-func parseNumber(text string) int64 {
-	number, _ := strconv.ParseInt(text, 10, 64)
-	return number
 }

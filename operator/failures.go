@@ -10,7 +10,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
@@ -109,13 +108,8 @@ type failureLogContents struct {
 
 // readFailureLog returns up to limit failures of one event, or of all events for [anyEventID]. If a
 // shard is down, the other shards' entries are returned along with the error.
-func readFailureLog(ctx context.Context, store Store, eventID string, limit int) (failureLogContents, error) {
-	failureLog := failureLogOf(store)
-	if failureLog == nil {
-		return failureLogContents{}, nil
-	}
-
-	events, err := failureLog.Failed(ctx, eventID, limit)
+func readFailureLog(ctx context.Context, store reader, eventID string, limit int) (failureLogContents, error) {
+	events, err := store.Failed(ctx, eventID, limit)
 	if errors.Is(err, errors.ErrUnsupported) {
 		return failureLogContents{}, nil
 	}
@@ -128,13 +122,7 @@ func readFailureLog(ctx context.Context, store Store, eventID string, limit int)
 }
 
 // listFailures is [readFailureLog] for callers that treat an unsupported log as an empty one.
-func listFailures(ctx context.Context, store Store, eventID string, limit int) ([]failure, error) {
+func listFailures(ctx context.Context, store reader, eventID string, limit int) ([]failure, error) {
 	contents, err := readFailureLog(ctx, store, eventID, limit)
 	return contents.entries, err
-}
-
-// failureLogOf returns nil unless the store, or a store that it wraps, has a failure log.
-func failureLogOf(store Store) idempotency.FailureLog {
-	failureLog, _ := stores.Find[idempotency.FailureLog](store)
-	return failureLog
 }

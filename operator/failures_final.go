@@ -7,7 +7,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
@@ -48,16 +47,16 @@ func (r *sectionReader) searchFinalFailures(ctx context.Context, related related
 }
 
 // findFinalFailures returns the failures that left any of a few claims.
-func findFinalFailures(ctx context.Context, store Store, claims []*idempotency.Record) ([]finalFailure, error) {
+func findFinalFailures(ctx context.Context, store reader, claims []*idempotency.Record) ([]finalFailure, error) {
 	var eventIDs []string
 	for _, claim := range claims {
 		eventIDs = append(eventIDs, claim.EventID)
 	}
 
-	find := func(ctx context.Context, db stores.Database) ([]audit.Change, error) {
+	find := func(ctx context.Context, db database) ([]audit.Change, error) {
 		return db.Audit.FindFinalFailures(ctx, eventIDs)
 	}
-	records, err := stores.Gather(ctx, store, allShards, find)
+	records, err := gather(ctx, store, allShards, find)
 
 	var failures []finalFailure
 	for _, claim := range claims {
@@ -70,7 +69,7 @@ func findFinalFailures(ctx context.Context, store Store, claims []*idempotency.R
 
 // isFinalFailureClaim only decides on a message's wording, so it does without the audit log after an
 // error.
-func isFinalFailureClaim(ctx context.Context, store Store, claim *idempotency.Record) bool {
+func isFinalFailureClaim(ctx context.Context, store reader, claim *idempotency.Record) bool {
 	failures, _ := findFinalFailures(ctx, store, []*idempotency.Record{claim})
 	return len(failures) > 0
 }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -58,12 +57,12 @@ func (f finalFailure) key() idempotency.Key {
 // An event appears once for each time that it has failed; see [latestPerEvent]. If a shard is down,
 // it returns the other shards' failures along with the error.
 func readFinalFailures(
-	ctx context.Context, store Store, subscriberID string, since time.Time, limit int,
+	ctx context.Context, store reader, subscriberID string, since time.Time, limit int,
 ) ([]finalFailure, error) {
-	list := func(ctx context.Context, db stores.Database) ([]audit.Change, error) {
+	list := func(ctx context.Context, db database) ([]audit.Change, error) {
 		return db.Audit.ListFinalFailures(ctx, subscriberID, since, limit)
 	}
-	records, err := stores.Gather(ctx, store, allShards, list)
+	records, err := gather(ctx, store, allShards, list)
 	slices.SortStableFunc(records, newestChangeFirst)
 
 	var failures []finalFailure
@@ -90,7 +89,7 @@ func latestPerEvent(failures []finalFailure) []finalFailure {
 // loadFinalStates sets the state of each failure. An event's failures all get the state of its
 // latest one. After an error, the events whose claims weren't found have no state, because their
 // claims may be on the shard that failed.
-func loadFinalStates(ctx context.Context, store Store, failures []finalFailure) error {
+func loadFinalStates(ctx context.Context, store reader, failures []finalFailure) error {
 	lastFailedAt := make(map[idempotency.Key]time.Time)
 	eventIDs := make(map[string][]string) // by subscriber ID
 	for _, failed := range failures {
@@ -117,7 +116,7 @@ func loadFinalStates(ctx context.Context, store Store, failures []finalFailure) 
 
 // lookUpClaims returns the claims of the events that eventIDs lists for each subscriber ID.
 func lookUpClaims(
-	ctx context.Context, store Store, eventIDs map[string][]string,
+	ctx context.Context, store reader, eventIDs map[string][]string,
 ) (map[idempotency.Key]locatedClaim, error) {
 	// A shard has only a few seconds for each request.
 	const eventsPerRequest = 5000
@@ -126,7 +125,7 @@ func lookUpClaims(
 	var firstErr error
 	for subscriberID, ids := range eventIDs {
 		for batch := range slices.Chunk(ids, eventsPerRequest) {
-			lookUp := func(ctx context.Context, db stores.Database) ([]locatedClaim, error) {
+			lookUp := func(ctx context.Context, db database) ([]locatedClaim, error) {
 				records, err := db.Queries.LookupAll(ctx, subscriberID, batch)
 
 				var found []locatedClaim
@@ -135,7 +134,7 @@ func lookUpClaims(
 				}
 				return found, err
 			}
-			found, err := stores.Gather(ctx, store, allShards, lookUp)
+			found, err := gather(ctx, store, allShards, lookUp)
 			firstErr = cmp.Or(firstErr, err)
 
 			for _, claim := range found {
@@ -159,4 +158,15 @@ func finalStateOf(claim *idempotency.Record, failedAt time.Time) finalState {
 	default:
 		return finalStateFailed
 	}
+}
+
+// claimsIn returns those of the failures' claims that a shard holds.
+func claimsIn(shard string, failures []finalFailure) []*idempotency.Record {
+	var claims []*idempotency.Record
+	for _, failed := range failures {
+		if failed.claim.shard == shard {
+			claims = append(claims, failed.claim.Record)
+		}
+	}
+	return claims
 }

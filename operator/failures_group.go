@@ -46,7 +46,7 @@ func ungrouped(failed []failure) []failureGroup {
 }
 
 // findFailureGroup returns the members of a group that are among the newest limit failures, or nil.
-func findFailureGroup(ctx context.Context, store Store, subscriberID, groupID string, limit int) (failureGroup, error) {
+func findFailureGroup(ctx context.Context, store reader, subscriberID, groupID string, limit int) (failureGroup, error) {
 	failed, err := listFailures(ctx, store, anyEventID, limit)
 	group := filter(failed, func(f failure) bool {
 		return f.SubscriberID == subscriberID && f.Group == groupID

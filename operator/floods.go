@@ -81,7 +81,7 @@ type finalFailureSummary struct {
 
 // summarizeFinalFailures reads the handlers' recent final failures. After an error, it returns what
 // it has found so far.
-func summarizeFinalFailures(ctx context.Context, store Store, subscribers []subscriber) (finalFailureSummary, error) {
+func summarizeFinalFailures(ctx context.Context, store reader, subscribers []subscriber) (finalFailureSummary, error) {
 	var summary finalFailureSummary
 	for _, sub := range subscribers {
 		if err := summary.add(ctx, store, sub.SubscriberID); err != nil {
@@ -91,7 +91,7 @@ func summarizeFinalFailures(ctx context.Context, store Store, subscribers []subs
 	return summary, nil
 }
 
-func (s *finalFailureSummary) add(ctx context.Context, store Store, subscriberID string) error {
+func (s *finalFailureSummary) add(ctx context.Context, store reader, subscriberID string) error {
 	knownSince := time.Now().Add(-floodMemory)
 	failures, err := readFinalFailures(ctx, store, subscriberID, knownSince, maxItems)
 	if err != nil || len(failures) == 0 {
@@ -119,7 +119,7 @@ func (s *finalFailureSummary) add(ctx context.Context, store Store, subscriberID
 }
 
 // addLatest leaves out the events that have been finished again since they failed.
-func (s *finalFailureSummary) addLatest(ctx context.Context, store Store, failures []finalFailure) error {
+func (s *finalFailureSummary) addLatest(ctx context.Context, store reader, failures []finalFailure) error {
 	err := loadFinalStates(ctx, store, failures)
 	for _, failed := range failures {
 		if !failed.isFinished() {

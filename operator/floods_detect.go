@@ -23,7 +23,7 @@ const (
 // floodDetector compares one handler's final failures with its traffic. Its methods take the
 // failures newest first.
 type floodDetector struct {
-	store        Store
+	store        reader
 	subscriberID string
 
 	// knownSince is how far back the failures have been read, so earlier traffic mustn't count.

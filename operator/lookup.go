@@ -22,7 +22,7 @@ type finder struct {
 	payloadBytes int
 }
 
-func newFinder(store Store, page, payloadBytes int) finder {
+func newFinder(store reader, page, payloadBytes int) finder {
 	return finder{
 		sectionReader: &sectionReader{store: store},
 		page:          page,
@@ -102,8 +102,8 @@ func (f finder) lookupGroup(ctx context.Context, nameOrID, groupID string) *look
 		return findFailureGroup(ctx, f.store, nameOrID, groupID, maxItems)
 	})
 	parked := readParkingSection(ctx, f.sectionReader, "the group",
-		func(ctx context.Context, table *parking.Table) (*parkedGroup, error) {
-			return findParkedGroup(ctx, f.store, table, nameOrID, groupID)
+		func(ctx context.Context, table parkingTable) (*parkedGroup, error) {
+			return findParkedGroup(ctx, table, nameOrID, groupID)
 		})
 
 	var members []parkedEvent
@@ -172,7 +172,7 @@ func (f finder) readParkedList(ctx context.Context, query parking.Query) []parke
 	query.Limit = min(f.page*perPage+maxDetailed+1, maxParked)
 
 	return readParkingSection(ctx, f.sectionReader, "parked events",
-		func(ctx context.Context, table *parking.Table) ([]parkedEvent, error) {
+		func(ctx context.Context, table parkingTable) ([]parkedEvent, error) {
 			return listParked(ctx, table, query)
 		})
 }

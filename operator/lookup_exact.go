@@ -7,7 +7,6 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -66,7 +65,7 @@ func (f finder) readExact(ctx context.Context, id string) exactMatch {
 
 func (f finder) readParkedMatch(ctx context.Context, query parking.Query) parkedMatch {
 	events := readParkingSection(ctx, f.sectionReader, "the parked event",
-		func(ctx context.Context, table *parking.Table) ([]parkedEvent, error) {
+		func(ctx context.Context, table parkingTable) ([]parkedEvent, error) {
 			return f.listParkedInDetail(ctx, table, query)
 		})
 	if len(events) == 0 {
@@ -91,7 +90,7 @@ func (f finder) readParkedMatch(ctx context.Context, query parking.Query) parked
 
 // listParkedInDetail returns the matching events even if some of their details can't be read.
 func (f finder) listParkedInDetail(
-	ctx context.Context, table *parking.Table, query parking.Query,
+	ctx context.Context, table parkingTable, query parking.Query,
 ) ([]parkedEvent, error) {
 	query.Limit = maxDetailed
 	events, err := listParked(ctx, table, query)
@@ -143,17 +142,17 @@ func (f finder) readFailures(ctx context.Context, eventID string) []failure {
 }
 
 // readChanges returns the audit records of an event or call. routingID selects the shard, as in
-// [databasesOf].
+// [gather].
 func (f finder) readChanges(ctx context.Context, id, routingID string) []audit.Change {
 	// An empty ID would match the records of changes to whole handlers.
 	if id == "" {
 		return nil
 	}
 
-	find := func(ctx context.Context, db stores.Database) ([]audit.Change, error) {
+	find := func(ctx context.Context, db database) ([]audit.Change, error) {
 		return db.Audit.Find(ctx, id, maxChanges)
 	}
 	return readSection(ctx, f.sectionReader, changesSection, func(ctx context.Context) ([]audit.Change, error) {
-		return stores.Gather(ctx, f.store, routingID, find)
+		return gather(ctx, f.store, routingID, find)
 	})
 }

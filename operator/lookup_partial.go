@@ -10,7 +10,6 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
@@ -68,8 +67,7 @@ func scannedRange[T search.Match](result search.Result[T], noun string) string {
 func (f finder) readPartialMatches(
 	ctx context.Context, text string, exact exactMatch, shownCalls []call, elapsed time.Duration,
 ) *partialMatches {
-	_, canScan := stores.Find[stores.Source](f.store)
-	if !canScan || text == "" {
+	if !f.store.HasDatabases() || text == "" {
 		return nil
 	}
 
@@ -102,7 +100,7 @@ func fullScanTimeout(elapsed time.Duration) time.Duration {
 }
 
 // scanIDs scans claims and calls concurrently. The result isn't nil, even after an error.
-func scanIDs(ctx context.Context, store Store, text string) (*partialMatches, error) {
+func scanIDs(ctx context.Context, store reader, text string) (*partialMatches, error) {
 	var (
 		matches   partialMatches
 		claimsErr error
@@ -121,15 +119,15 @@ func scanIDs(ctx context.Context, store Store, text string) (*partialMatches, er
 // scanShards runs scan on every shard. The merged result covers only the period that all shards
 // have covered.
 func scanShards[T search.Match](
-	ctx context.Context, store Store, text string,
+	ctx context.Context, store reader, text string,
 	scan func(*search.Searcher, context.Context, string, int) (search.Result[T], error),
 ) (search.Result[T], error) {
-	scanOne := func(ctx context.Context, db stores.Database) ([]search.Result[T], error) {
+	scanOne := func(ctx context.Context, db database) ([]search.Result[T], error) {
 		result, err := scan(db.Search, ctx, text, maxMatches)
 		return []search.Result[T]{result}, err
 	}
 
-	results, err := stores.Gather(ctx, store, allShards, scanOne)
+	results, err := gather(ctx, store, allShards, scanOne)
 	if err != nil {
 		// The zero result stands for a shard that didn't respond, and marks the merged result as
 		// incomplete.

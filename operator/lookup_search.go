@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -127,12 +126,12 @@ func (f finder) readUnfinished(
 		return nil
 	}
 
-	listSubscribers := func(ctx context.Context, db stores.Database) ([]string, error) {
+	listSubscribers := func(ctx context.Context, db database) ([]string, error) {
 		return db.Search.Subscribers(ctx, topic)
 	}
 	subscriberIDs := readSection(ctx, f.sectionReader, "the subscribers of the topic",
 		func(ctx context.Context) ([]string, error) {
-			return stores.Gather(ctx, f.store, eventID, listSubscribers)
+			return gather(ctx, f.store, eventID, listSubscribers)
 		})
 	return filter(subscriberIDs, func(id string) bool { return !hasEvent[id] })
 }

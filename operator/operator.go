@@ -2,25 +2,13 @@ package operator
 
 import (
 	"context"
-	"log/slog"
+	"io"
+	"net/http"
 
 	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/core/logs"
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
-
-// The package has two front ends over one shared core, and a file's name says where it belongs:
-//
-//   - cli*.go is the CLI, and web*.go is the web UI. Neither depends on the other.
-//   - status*.go builds the overview, and lookup*.go finds particular events, calls and groups.
-//   - change*.go takes a change from request to audit record, and action*.go defines each kind of
-//     change.
-//   - The other files hold the types, queries and texts that all of these share.
-//
-// Unexported types have exported fields and methods where the HTML templates or the CLI's JSON
-// output need them.
 
 // Store is the database that the web UI and CLI work on. The stores in packages postgres and
 // sqlstore implement it.
@@ -46,21 +34,103 @@ func WithLogger(store Store, l watermill.LoggerAdapter) Store {
 	return &loggedStore{Store: store, logger: l}
 }
 
-// loggedStore attaches a logger to a store, because [Handler] and [Run] take no options.
-type loggedStore struct {
-	Store
-	logger watermill.LoggerAdapter
+// Authorise identifies the user behind a request and reports whether they can make changes and see
+// payloads. The user's name is recorded with each change. Returning false doesn't deny access: the
+// user can still view the rest of the web UI.
+type Authorise func(r *http.Request) (user string, ok bool)
+
+// Handler returns the web UI, which you can mount at any path. It has no login and shows event IDs
+// and errors to every visitor, so put it behind the same authentication as your other internal
+// tools.
+//
+// Only users accepted by authorise can make changes or see message payloads, metadata, and call
+// requests and responses. If authorise is nil, nobody can. Use [WithoutPayloads] to hide that data
+// even from users who can make changes, or [WithCorrections] to let them edit parked payloads.
+// Every change is logged and recorded with the user's name.
+//
+// The UI rejects cross-site changes, so a reverse proxy must forward the Host header or set
+// X-Forwarded-Host. For nginx, add:
+//
+//	proxy_set_header Host $http_host;
+//
+// If authorise trusts a header set by your proxy, make sure that only the proxy can reach the port,
+// or anyone could forge the header.
+//
+// See the [web UI reference] for details on the overview, search and error groups.
+//
+// [web UI reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/operator.md#web-ui
+func Handler(store Store, authorise Authorise) http.Handler {
+	return newWebUI(newReader(store), newWriter(store), authorise)
 }
 
-// Unwrap lets [stores.Find] reach the optional interfaces of the wrapped store.
-func (s *loggedStore) Unwrap() idempotency.Operator {
-	return s.Store
+// WithoutPayloads wraps a [Handler] to hide message payloads, metadata, and call requests and
+// responses from all users. Use it if your messages or calls contain personal data. Event IDs,
+// ordering keys, operation keys and errors remain visible.
+func WithoutPayloads(page http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx := context.WithValue(r.Context(), withoutPayloadsKey{}, true)
+		page.ServeHTTP(w, r.WithContext(ctx))
+	})
 }
 
-// loggerOf returns the logger that was passed to [WithLogger], or the default logger.
-func loggerOf(store Store) *slog.Logger {
-	if logged, ok := stores.Find[*loggedStore](store); ok {
-		return logs.To(logged.logger)
-	}
-	return logs.To(nil)
+// WithCorrections wraps a [Handler] so that users who can make changes can also edit a parked
+// event's payload. Editing is off by default because it lets those users send a handler arbitrary
+// input, and it stays off if you use [WithoutPayloads].
+//
+//	page := operator.WithCorrections(operator.Handler(store, authorise))
+//
+// The web UI accepts up to 1 MiB of text and shows a diff before saving. The CLI's correct command
+// accepts any payload up to 16 MiB and doesn't need this option.
+//
+// A corrected event keeps its event ID, metadata and place in line, and is retried immediately
+// unless it's waiting behind another event. Only the handler that parked it, and that handler's
+// middleware, see the new payload. The original payload is kept too, and a redelivery of the
+// original is skipped as a duplicate.
+//
+// If the message had no event ID, it gets its ID from the corrected payload. You can correct that
+// ID again until the handler commits.
+func WithCorrections(page http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx := context.WithValue(r.Context(), withCorrectionsKey{}, true)
+		page.ServeHTTP(w, r.WithContext(ctx))
+	})
 }
+
+// Run executes the CLI command in args and writes the result to out. Use it to embed the
+// idempotency CLI in your service as a subcommand. It offers the same views and actions as
+// [Handler]. Pass --help to list all the commands, or add it to a command to see that command's
+// description. The commands include:
+//
+//	status
+//	event order-placed/O-104
+//	retry shipping.create-label order-placed/O-104
+//	retry-all shipping.create-label
+//	discard-parked shipping.create-label order-placed/O-104
+//
+// Before making a change, Run describes it and waits to read the line "yes" from in, unless args
+// includes --yes. Each change is recorded and logged under the current operating system user's
+// name.
+//
+// Run returns an error if the command fails or the change isn't confirmed. If the status command
+// can read only some of the data, it prints what it has before returning an error.
+//
+// See the [CLI reference] for selecting events, scripting and JSON output.
+//
+// [CLI reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/operator.md#cli
+func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.Writer) error {
+	return runCLI(ctx, newReader(store), newWriter(store), args, in, out)
+}
+
+// Usage is help text that lists some of the commands [Run] accepts.
+//
+// Deprecated: Pass --help to [Run] to print the full list.
+const Usage = `  status                          what needs a person, and what each subscriber did lately
+  event ID                        which subscribers have processed an event
+  forget SUBSCRIBER ID            process an event again
+  discard SUBSCRIBER ID           delete the unpublished messages of an event
+  executed NAME KEY ANSWER        settle an uncertain call with its answer, as JSON
+  not-executed NAME KEY           let an uncertain call be made again
+
+  --json                          print the result of status and event as JSON
+  --yes                           do not ask before a change
+`

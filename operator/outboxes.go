@@ -12,7 +12,6 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
@@ -73,9 +72,9 @@ type outboxMessage struct {
 	Outbox string
 	outboxes.Message
 
-	// db and table say where to delete the message from if it's discarded.
-	db    stores.Database
-	table string
+	// DB and Table say where the message is stored.
+	DB    database `json:"-"`
+	Table string   `json:"-"`
 }
 
 // ID returns the ID under which a discard is recorded, and so the ID to search for afterwards.
@@ -97,11 +96,11 @@ type outboxList struct {
 
 // listOutboxes returns the outboxes of all shards. A missing privilege isn't an error, because the
 // status command has to keep succeeding for roles that have no access to outboxes.
-func listOutboxes(ctx context.Context, store Store) (outboxList, error) {
+func listOutboxes(ctx context.Context, store reader) (outboxList, error) {
 	// Shards are queried concurrently.
 	var hasForbidden atomic.Bool
 
-	listShard := func(ctx context.Context, db stores.Database) ([]outbox, error) {
+	listShard := func(ctx context.Context, db database) ([]outbox, error) {
 		stats, listErr := db.Outboxes.ListReadable(ctx)
 		if errors.Is(listErr, outboxes.ErrNoAccess) {
 			hasForbidden.Store(true)
@@ -112,17 +111,17 @@ func listOutboxes(ctx context.Context, store Store) (outboxList, error) {
 		return list, errors.Join(listErr, messagesErr)
 	}
 
-	readable, err := stores.Gather(ctx, store, allShards, listShard)
+	readable, err := gather(ctx, store, allShards, listShard)
 	return outboxList{readable: readable, hasForbidden: hasForbidden.Load()}, err
 }
 
 // withFirstMessages returns an outbox for each of stats, even if its first message can't be read.
-func withFirstMessages(ctx context.Context, db stores.Database, stats []idempotency.OutboxStats) ([]outbox, error) {
+func withFirstMessages(ctx context.Context, db database, stats []idempotency.OutboxStats) ([]outbox, error) {
 	var errs []error
 	list := make([]outbox, len(stats))
 	for i, stat := range stats {
 		list[i].OutboxStats = stat
-		list[i].Name = shardPrefix(db) + stat.Name
+		list[i].Name = shardPrefix(db.Shard) + stat.Name
 		list[i].HasOverdue = isOverdue(stat.Delayed)
 
 		if stat.Messages > 0 {
@@ -137,7 +136,7 @@ func withFirstMessages(ctx context.Context, db stores.Database, stats []idempote
 // findOutboxMessage returns the message with the number that the user entered, or the first message
 // if numberText is empty. It returns nil if there is no such message.
 func findOutboxMessage(
-	ctx context.Context, store Store, name, numberText string, payloadBytes int,
+	ctx context.Context, store reader, name, numberText string, payloadBytes int,
 ) (*outboxMessage, error) {
 	number := int64(firstOutboxMessage)
 	if numberText != "" {
@@ -147,8 +146,8 @@ func findOutboxMessage(
 		}
 	}
 
-	findInShard := func(ctx context.Context, db stores.Database) ([]*outboxMessage, error) {
-		table, isInShard := strings.CutPrefix(name, shardPrefix(db))
+	findInShard := func(ctx context.Context, db database) ([]*outboxMessage, error) {
+		table, isInShard := strings.CutPrefix(name, shardPrefix(db.Shard))
 		if !isInShard {
 			return nil, nil
 		}
@@ -161,7 +160,7 @@ func findOutboxMessage(
 	}
 
 	// Once the message is found, it doesn't matter if another shard is down.
-	found, err := stores.Gather(ctx, store, allShards, findInShard)
+	found, err := gather(ctx, store, allShards, findInShard)
 	if len(found) > 0 {
 		return found[0], nil
 	}
@@ -169,18 +168,19 @@ func findOutboxMessage(
 }
 
 func readOutboxMessage(
-	ctx context.Context, db stores.Database, table string, number int64, payloadBytes int,
+	ctx context.Context, db database, table string, number int64, payloadBytes int,
 ) (*outboxMessage, error) {
 	msg, err := db.Outboxes.Message(ctx, table, number, payloadBytes)
 	if err != nil || msg == nil {
 		return nil, err
 	}
-	return &outboxMessage{Outbox: shardPrefix(db) + table, Message: *msg, db: db, table: table}, nil
+	return &outboxMessage{Outbox: shardPrefix(db.Shard) + table, Message: *msg, DB: db, Table: table}, nil
 }
 
-func shardPrefix(db stores.Database) string {
-	if db.Shard == "" {
+// shardPrefix returns what precedes the name of an outbox's table in the given shard.
+func shardPrefix(shard string) string {
+	if shard == "" {
 		return ""
 	}
-	return db.Shard + "/"
+	return shard + "/"
 }

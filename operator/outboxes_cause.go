@@ -78,7 +78,7 @@ func (o outbox) withCause(ctx context.Context, cutoff time.Time) (outbox, error)
 		return failing, nil
 	}
 
-	isMoving, err := o.First.db.Outboxes.IsMoving(ctx, o.First.table, cutoff)
+	isMoving, err := o.First.DB.Outboxes.IsMoving(ctx, o.First.Table, cutoff)
 	if err != nil {
 		return outbox{}, err
 	}
@@ -93,7 +93,7 @@ func (o outbox) withCause(ctx context.Context, cutoff time.Time) (outbox, error)
 
 // withFailure adds the saved failure, and the cause that follows if the outbox isn't moving.
 func (o outbox) withFailure(ctx context.Context) outbox {
-	saved, msg, err := o.First.db.Outboxes.Failure(ctx, o.First.table)
+	saved, msg, err := o.First.DB.Outboxes.Failure(ctx, o.First.Table)
 	o.isFailureUnreadable = err != nil
 	o.wasJustUnblocked = saved != nil && msg == nil && !saved.IsStale()
 	if msg != nil {
@@ -168,4 +168,14 @@ func (o outbox) Advice() *outboxAdvice {
 
 func (o outbox) discardCommand() string {
 	return cmdline.Format(discardOutboxName, o.Name, strconv.FormatInt(o.Failure.Number, 10))
+}
+
+// discardTopicCommand returns the command line that discards a topic's messages. savePath may be
+// empty.
+func discardTopicCommand(outboxName, topic, savePath string) string {
+	flags := []string{"--topic", topic}
+	if savePath != "" {
+		flags = append(flags, "--save", savePath)
+	}
+	return cmdline.FormatWithFlags([]string{discardOutboxName, outboxName}, flags...)
 }

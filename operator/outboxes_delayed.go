@@ -73,16 +73,18 @@ func (l *lists) DelayWarnings() []advice {
 
 // outboxOfDelayedTable returns the outbox whose table of delayed messages has the given name. The
 // status command lists such tables too, so they're easily mistaken for outboxes.
-func outboxOfDelayedTable(ctx context.Context, store Store, name string) (outboxName string, found bool) {
+func outboxOfDelayedTable(ctx context.Context, store reader, name string) (outboxName string, found bool) {
 	outboxName, hasSuffix := strings.CutSuffix(name, migrations.DelayedSuffix)
 	if !hasSuffix {
 		return "", false
 	}
 
 	// The result only improves a refusal, so errors don't matter.
-	databases, _ := databasesOf(ctx, store, allShards)
+	databases, _ := gather(ctx, store, allShards, func(_ context.Context, db database) ([]database, error) {
+		return []database{db}, nil
+	})
 	for _, db := range databases {
-		table, isInShard := strings.CutPrefix(outboxName, shardPrefix(db))
+		table, isInShard := strings.CutPrefix(outboxName, shardPrefix(db.Shard))
 		if !isInShard {
 			continue
 		}

@@ -62,7 +62,7 @@ func (g parkedGroup) Label() string {
 
 // listParkedGroups returns the groups of all handlers. Loading Only takes a query per group, so
 // that's done just for the given page. After an error, it returns what it has read so far.
-func listParkedGroups(ctx context.Context, table *parking.Table, page int) ([]parkedGroup, error) {
+func listParkedGroups(ctx context.Context, table parkingTable, page int) ([]parkedGroup, error) {
 	rows, err := table.Groups(ctx, maxParked)
 
 	var groups []parkedGroup
@@ -88,9 +88,7 @@ func listParkedGroups(ctx context.Context, table *parking.Table, page int) ([]pa
 }
 
 // findParkedGroup returns a handler's group with its errors, or nil if there is no such group.
-func findParkedGroup(
-	ctx context.Context, store Store, table *parking.Table, nameOrID, groupID string,
-) (*parkedGroup, error) {
+func findParkedGroup(ctx context.Context, table parkingTable, nameOrID, groupID string) (*parkedGroup, error) {
 	name, err := resolveParkingName(ctx, table, nameOrID)
 	if err != nil {
 		return nil, err
@@ -105,7 +103,7 @@ func findParkedGroup(
 	}
 
 	group := newParkedGroup(rows[index])
-	group.Errors, err = internalTable(store).Errors(ctx, group.Token, perPage)
+	group.Errors, err = table.Errors(ctx, group.Token, perPage)
 	for i, common := range group.Errors.Commonest {
 		group.Errors.Commonest[i].Error = cmp.Or(fault.ForOperators(common.Error), "No error yet")
 	}

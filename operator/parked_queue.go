@@ -21,7 +21,7 @@ type keyQueue struct {
 
 // readKeyQueue pages through the events behind first. After an error, it returns those that it has
 // read so far.
-func readKeyQueue(ctx context.Context, table *parking.Table, first *parkedEvent) (*keyQueue, error) {
+func readKeyQueue(ctx context.Context, table parkingTable, first *parkedEvent) (*keyQueue, error) {
 	ids := []int64{first.ID}
 	for {
 		last := ids[len(ids)-1]

@@ -2,12 +2,10 @@ package operator
 
 import (
 	"context"
-	"errors"
 	"unicode/utf8"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -15,51 +13,9 @@ import (
 // quotes this value, and [lists.ReachesParkedLimit] needs it to be a multiple of [perPage].
 const maxParked = 1000
 
-// queryParking runs query on the store's parking table. Parking is optional, so it isn't an error
-// if the store has no such table or the role may not read it.
-func queryParking[T any](store Store, query func(table *parking.Table) (T, error)) (T, error) {
-	table, err := parking.TableOf(store)
-	if err != nil {
-		var zero T
-		return zero, ignoreUnsupported(err)
-	}
-
-	value, err := query(table)
-	return value, ignoreUnsupported(err)
-}
-
-// withParking is [queryParking] for a function that returns only an error.
-func withParking(store Store, do func(table *parking.Table) error) error {
-	table, err := parking.TableOf(store)
-	if err != nil {
-		return ignoreUnsupported(err)
-	}
-	return ignoreUnsupported(do(table))
-}
-
-func ignoreUnsupported(err error) error {
-	if errors.Is(err, errors.ErrUnsupported) {
-		return nil
-	}
-	return err
-}
-
-// isParkingForbidden reports whether err means that there may be parked events that the role can't
-// see. Such errors also match [errors.ErrUnsupported].
-func isParkingForbidden(err error) bool {
-	return errors.Is(err, parked.ErrNoAccess) || errors.Is(err, parked.ErrMissingOrNoAccess)
-}
-
-// internalTable gives access to the methods that [parking.Table] doesn't export. The caller must
-// already know that the store supports parking.
-func internalTable(store Store) parked.Table {
-	parkingStore, _ := stores.Find[parked.Store](store)
-	return parkingStore.ParkingTable()
-}
-
 // listParked returns the events that match query, without their details. If the query fails
 // partway, it returns the events read so far along with the error.
-func listParked(ctx context.Context, table *parking.Table, query parking.Query) ([]parkedEvent, error) {
+func listParked(ctx context.Context, table parkingTable, query parking.Query) ([]parkedEvent, error) {
 	rows, err := table.List(ctx, query)
 
 	events := make([]parkedEvent, len(rows))
@@ -71,7 +27,7 @@ func listParked(ctx context.Context, table *parking.Table, query parking.Query) 
 }
 
 // findParked returns the parked event with the given number, or nil.
-func findParked(ctx context.Context, table *parking.Table, number int64) (*parkedEvent, error) {
+func findParked(ctx context.Context, table parkingTable, number int64) (*parkedEvent, error) {
 	events, err := listParked(ctx, table, parking.Query{ID: number, Limit: 1})
 
 	// A query for number 0 matches every event, so the result has to be checked.
@@ -84,7 +40,7 @@ func findParked(ctx context.Context, table *parking.Table, number int64) (*parke
 // resolveParkingName returns the name under which a handler parks its events. With a [parking.Lot],
 // that name can differ from the subscriber ID. Lists show both, so users may enter either. If no
 // parked event matches, nameOrID is returned as is.
-func resolveParkingName(ctx context.Context, table *parking.Table, nameOrID string) (string, error) {
+func resolveParkingName(ctx context.Context, table parkingTable, nameOrID string) (string, error) {
 	queries := []parking.Query{
 		{Name: nameOrID, Limit: 1},
 		{SubscriberID: nameOrID, Limit: 1},
@@ -104,7 +60,7 @@ func resolveParkingName(ctx context.Context, table *parking.Table, nameOrID stri
 }
 
 // findParkingStats returns a handler's statistics, which are zero if it has never used parking.
-func findParkingStats(ctx context.Context, table *parking.Table, nameOrID string) (parking.Stats, error) {
+func findParkingStats(ctx context.Context, table parkingTable, nameOrID string) (parking.Stats, error) {
 	name, err := resolveParkingName(ctx, table, nameOrID)
 	if err != nil {
 		return parking.Stats{}, err
@@ -123,16 +79,8 @@ func findParkingStats(ctx context.Context, table *parking.Table, nameOrID string
 	return parking.Stats{}, nil
 }
 
-// listParkingNames returns the handlers that have ever run with parking enabled.
-func listParkingNames(ctx context.Context, store Store) ([]parked.Name, error) {
-	// queryParking establishes that the store supports parking, which internalTable requires.
-	return queryParking(store, func(*parking.Table) ([]parked.Name, error) {
-		return internalTable(store).Names(ctx)
-	})
-}
-
 // loadNeighbors sets Ahead and Next from the other events with the same ordering key.
-func (e *parkedEvent) loadNeighbors(ctx context.Context, table *parking.Table) error {
+func (e *parkedEvent) loadNeighbors(ctx context.Context, table parkingTable) error {
 	if e.State == parking.Behind {
 		oldest, err := listParked(ctx, table, parking.Query{SameKeyAs: e.ID, Limit: 1})
 		if err != nil {
@@ -153,7 +101,7 @@ func (e *parkedEvent) loadNeighbors(ctx context.Context, table *parking.Table) e
 
 // loadContent loads up to payloadBytes of the event's message. Content stays nil if the event is no
 // longer parked.
-func (e *parkedEvent) loadContent(ctx context.Context, table *parking.Table, payloadBytes int) error {
+func (e *parkedEvent) loadContent(ctx context.Context, table parkingTable, payloadBytes int) error {
 	content, err := table.Content(ctx, e.ID, payloadBytes)
 	if err != nil {
 		return err
@@ -174,4 +122,9 @@ func (e *parkedEvent) loadContent(ctx context.Context, table *parking.Table, pay
 		}
 	}
 	return nil
+}
+
+// listParkingNames returns the handlers that have ever run with parking enabled.
+func listParkingNames(ctx context.Context, store reader) ([]parked.Name, error) {
+	return queryParking(store, func(table parkingTable) ([]parked.Name, error) { return table.Names(ctx) })
 }

@@ -88,7 +88,7 @@ func (p pausedHandler) isLong() bool {
 }
 
 // findPause returns a handler's pause, or nil if the handler isn't paused.
-func findPause(ctx context.Context, store Store, subscriberID string) (*pausedHandler, error) {
+func findPause(ctx context.Context, store reader, subscriberID string) (*pausedHandler, error) {
 	// Most handlers aren't paused, and looking up one claim is much cheaper than reading the
 	// statistics.
 	record, err := store.Lookup(ctx, pauseKey(subscriberID))

@@ -8,7 +8,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // sectionTimeout bounds the queries for one section of the overview or a lookup.
@@ -22,7 +21,7 @@ const sectionTimeout = 3 * time.Second
 //
 // A sectionReader isn't safe for concurrent use.
 type sectionReader struct {
-	store Store
+	store reader
 
 	missing missingSections
 
@@ -49,10 +48,10 @@ func readSection[T any](
 // those tables don't exist or the role may not read them.
 func readParkingSection[T any](
 	ctx context.Context, r *sectionReader, section string,
-	query func(ctx context.Context, table *parking.Table) (T, error),
+	query func(ctx context.Context, table parkingTable) (T, error),
 ) T {
 	return readSection(ctx, r, section, func(ctx context.Context) (T, error) {
-		return queryParking(r.store, func(table *parking.Table) (T, error) {
+		return queryParking(r.store, func(table parkingTable) (T, error) {
 			value, err := query(ctx, table)
 			r.lastParkingErr = err
 			return value, err

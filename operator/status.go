@@ -3,11 +3,18 @@ package operator
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
+
+// databaseNameTimeout is short because the name is read last, when the user may already have waited
+// for an unresponsive database.
+const databaseNameTimeout = time.Second
 
 // status is the overview: what needs attention, and what each handler has done recently. It's the
 // web UI's front page and the output of the status command.
@@ -39,7 +46,7 @@ type status struct {
 
 // readStatus reads the overview for a page, counting from 1. It doesn't fail: any errors are part
 // of the result.
-func readStatus(ctx context.Context, store Store, page int) *status {
+func readStatus(ctx context.Context, store reader, page int) *status {
 	r := &sectionReader{store: store}
 
 	problems := r.readProblems(ctx, page)
@@ -73,7 +80,7 @@ func readStatus(ctx context.Context, store Store, page int) *status {
 
 	// If any shard has responded, there's no need to wait for the others again.
 	hasResponded := handlers.isComplete || len(handlers.subscribers) > 0
-	s.IsUnreachable = !hasResponded && isUnreachable(ctx, store)
+	s.IsUnreachable = !hasResponded && store.IsUnreachable(ctx, sectionTimeout)
 
 	// Without the claims of every shard, ordinary failures could look like a flood.
 	if handlers.isComplete {
@@ -88,7 +95,7 @@ func readStatus(ctx context.Context, store Store, page int) *status {
 }
 
 // loadFailureRates finds the handlers whose events are failing in unusual numbers.
-func (s *status) loadFailureRates(ctx context.Context, store Store, parkedEvents parkingSummary) error {
+func (s *status) loadFailureRates(ctx context.Context, store reader, parkedEvents parkingSummary) error {
 	var err error
 	s.backlogs, err = parkedEvents.findBacklogs(ctx, store, s.Pauses)
 	if err != nil {
@@ -119,7 +126,7 @@ func (r *sectionReader) readParkingSummary(ctx context.Context, page int) parkin
 	)
 	wg.Go(func() {
 		groups = readParkingSection(ctx, groupReader, "parked events",
-			func(ctx context.Context, table *parking.Table) ([]parkedGroup, error) {
+			func(ctx context.Context, table parkingTable) ([]parkedGroup, error) {
 				return listParkedGroups(ctx, table, page)
 			})
 	})
@@ -138,7 +145,23 @@ func (r *sectionReader) readParkingSummary(ctx context.Context, page int) parkin
 
 func (r *sectionReader) readParkingStats(ctx context.Context) []parking.Stats {
 	return readParkingSection(ctx, r, "the number of parked events",
-		func(ctx context.Context, table *parking.Table) ([]parking.Stats, error) {
+		func(ctx context.Context, table parkingTable) ([]parking.Stats, error) {
 			return table.Stats(ctx)
 		})
+}
+
+// readDatabaseName returns the name of the store's database, or a list of names if the store is
+// sharded. The name is empty for a custom store, and incomplete after an error.
+func readDatabaseName(ctx context.Context, store reader) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, databaseNameTimeout)
+	defer cancel()
+
+	names, err := gather(ctx, store, allShards, func(ctx context.Context, db database) ([]string, error) {
+		name, err := db.Queries.Name(ctx)
+		if db.Shard != "" {
+			name = db.Shard + ": " + name
+		}
+		return []string{name}, err
+	})
+	return display.Truncate(strings.Join(names, "; "), display.MaxSummary), err
 }

@@ -3,8 +3,6 @@ package operator
 import (
 	"context"
 	"time"
-
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
 const (
@@ -30,7 +28,7 @@ const (
 // loadFlow checks whether events are flowing: it sets when each handler last processed an event,
 // and marks the handlers that went quiet. Held messages and broker outages leave no trace in the
 // database, so a busy handler that stops is the only sign of them here.
-func (h *handlerActivity) loadFlow(ctx context.Context, store Store) error {
+func (h *handlerActivity) loadFlow(ctx context.Context, store reader) error {
 	for i := range h.subscribers {
 		if err := h.subscribers[i].loadFlow(ctx, store, h.pauses); err != nil {
 			return err
@@ -47,7 +45,7 @@ func (h *handlerActivity) loadFlow(ctx context.Context, store Store) error {
 	return nil
 }
 
-func (s *subscriber) loadFlow(ctx context.Context, store Store, pauses []pausedHandler) error {
+func (s *subscriber) loadFlow(ctx context.Context, store reader, pauses []pausedHandler) error {
 	// Removed handlers pile up over time and can't be quiet, so they shouldn't cost a query.
 	if time.Since(s.Newest) > quietUntil {
 		return nil
@@ -79,7 +77,7 @@ func (s *subscriber) loadFlow(ctx context.Context, store Store, pauses []pausedH
 
 // wasIdleAtThisTime keeps a handler that stops for the night or the weekend from counting as a
 // problem. Users can exempt it from the alert, but have no way to tell the overview.
-func (s *subscriber) wasIdleAtThisTime(ctx context.Context, store Store) (bool, error) {
+func (s *subscriber) wasIdleAtThisTime(ctx context.Context, store reader) (bool, error) {
 	const day = 24 * time.Hour
 
 	for _, age := range []time.Duration{day, 7 * day} {
@@ -100,15 +98,15 @@ func (s *subscriber) wasIdleAtThisTime(ctx context.Context, store Store) (bool, 
 }
 
 // readBuckets counts the events in each bucket up to the handler's last event, across all shards.
-func (s *subscriber) readBuckets(ctx context.Context, store Store) ([]int64, error) {
+func (s *subscriber) readBuckets(ctx context.Context, store reader) ([]int64, error) {
 	// A bucket's end is exclusive, and the last event has to be counted.
 	end := s.LastProcessed.Add(time.Millisecond)
 	start := end.Add(-bucketCount * bucketWidth)
 
-	count := func(ctx context.Context, db stores.Database) ([][]int64, error) {
+	count := func(ctx context.Context, db database) ([][]int64, error) {
 		return db.Queries.CountBetween(ctx, s.SubscriberID, start, end, bucketCount)
 	}
-	perShard, err := stores.Gather(ctx, store, allShards, count)
+	perShard, err := gather(ctx, store, allShards, count)
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +125,7 @@ func (s *subscriber) readBuckets(ctx context.Context, store Store) ([]int64, err
 
 // readBucketsFromCustomStore has only the Activity method to work with, which always counts up to
 // the present. It asks for extra buckets to cover the time since end, and then drops them.
-func (s *subscriber) readBucketsFromCustomStore(ctx context.Context, store Store, end time.Time) ([]int64, error) {
+func (s *subscriber) readBucketsFromCustomStore(ctx context.Context, store reader, end time.Time) ([]int64, error) {
 	count := bucketCount + int(time.Since(end)/bucketWidth)
 
 	buckets, err := store.Activity(ctx, s.SubscriberID, time.Duration(count)*bucketWidth, count)

@@ -6,7 +6,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // Parked events are retried automatically, so they need attention only if there are many of them or
@@ -48,7 +47,7 @@ func (b parkedBacklog) warning() advice {
 
 // findBacklogs leaves out the handlers that aren't running, since the overview reports that instead.
 // After an error, it returns what it has found so far.
-func (p parkingSummary) findBacklogs(ctx context.Context, store Store, pauses []pausedHandler) ([]parkedBacklog, error) {
+func (p parkingSummary) findBacklogs(ctx context.Context, store reader, pauses []pausedHandler) ([]parkedBacklog, error) {
 	var backlogs []parkedBacklog
 	for _, stats := range p.stats {
 		if !stats.IsServed || containsPause(pauses, stats.Name) {
@@ -77,7 +76,7 @@ func (p parkingSummary) findBacklogs(ctx context.Context, store Store, pauses []
 	return backlogs, nil
 }
 
-func isHandlerFailing(ctx context.Context, store Store, groups []parkedGroup) (bool, error) {
+func isHandlerFailing(ctx context.Context, store reader, groups []parkedGroup) (bool, error) {
 	var failed, behind int
 	period := failingPeriod
 	for _, group := range groups {
@@ -92,7 +91,7 @@ func isHandlerFailing(ctx context.Context, store Store, groups []parkedGroup) (b
 	}
 
 	// With a parking.Lot, the name needn't be the subscriber ID that the claims have.
-	first, err := queryParking(store, func(table *parking.Table) (*parkedEvent, error) {
+	first, err := queryParking(store, func(table parkingTable) (*parkedEvent, error) {
 		return findParked(ctx, table, groups[0].First)
 	})
 	if first == nil {

@@ -26,44 +26,21 @@ const (
 	paramPage    = "page"
 )
 
-// Authorise identifies the user behind a request and reports whether they can make changes and see
-// payloads. The user's name is recorded with each change. Returning false doesn't deny access: the
-// user can still view the rest of the web UI.
-type Authorise func(r *http.Request) (user string, ok bool)
-
-// Handler returns the web UI, which you can mount at any path. It has no login and shows event IDs
-// and errors to every visitor, so put it behind the same authentication as your other internal
-// tools.
-//
-// Only users accepted by authorise can make changes or see message payloads, metadata, and call
-// requests and responses. If authorise is nil, nobody can. Use [WithoutPayloads] to hide that data
-// even from users who can make changes, or [WithCorrections] to let them edit parked payloads.
-// Every change is logged and recorded with the user's name.
-//
-// The UI rejects cross-site changes, so a reverse proxy must forward the Host header or set
-// X-Forwarded-Host. For nginx, add:
-//
-//	proxy_set_header Host $http_host;
-//
-// If authorise trusts a header set by your proxy, make sure that only the proxy can reach the port,
-// or anyone could forge the header.
-//
-// See the [web UI reference] for details on the overview, search and error groups.
-//
-// [web UI reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/operator.md#web-ui
-func Handler(store Store, authorise Authorise) http.Handler {
-	return &webUI{store: store, authorise: authorise, origins: http.NewCrossOriginProtection()}
-}
-
 // webUI serves every page of the web UI. It routes by query parameters alone, which is what lets
 // users mount it at any path.
 type webUI struct {
-	store     Store
-	authorise Authorise
+	store     reader
+	writer    writer
+	authorise func(r *http.Request) (user string, ok bool)
 	origins   *http.CrossOriginProtection
 
 	// cachedDatabaseName lets pages keep showing the database's name during an outage.
 	cachedDatabaseName atomic.Pointer[string]
+}
+
+// newWebUI returns the web UI, as operator.Handler describes it. authorise may be nil.
+func newWebUI(store reader, writer writer, authorise func(r *http.Request) (user string, ok bool)) http.Handler {
+	return &webUI{store: store, writer: writer, authorise: authorise, origins: http.NewCrossOriginProtection()}
 }
 
 // ServeHTTP implements [http.Handler].

@@ -1,7 +1,6 @@
 package operator
 
 import (
-	"context"
 	"net/http"
 	"strings"
 )
@@ -9,39 +8,6 @@ import (
 const otherOriginText = "The request was rejected because it appears to come from another site. " +
 	"If you're using a reverse proxy, configure it to forward the Host header. " +
 	"For nginx, add: proxy_set_header Host $http_host;"
-
-// WithoutPayloads wraps a [Handler] to hide message payloads, metadata, and call requests and
-// responses from all users. Use it if your messages or calls contain personal data. Event IDs,
-// ordering keys, operation keys and errors remain visible.
-func WithoutPayloads(page http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		ctx := context.WithValue(r.Context(), withoutPayloadsKey{}, true)
-		page.ServeHTTP(w, r.WithContext(ctx))
-	})
-}
-
-// WithCorrections wraps a [Handler] so that users who can make changes can also edit a parked
-// event's payload. Editing is off by default because it lets those users send a handler arbitrary
-// input, and it stays off if you use [WithoutPayloads].
-//
-//	page := operator.WithCorrections(operator.Handler(store, authorise))
-//
-// The web UI accepts up to 1 MiB of text and shows a diff before saving. The CLI's correct command
-// accepts any payload up to 16 MiB and doesn't need this option.
-//
-// A corrected event keeps its event ID, metadata and place in line, and is retried immediately
-// unless it's waiting behind another event. Only the handler that parked it, and that handler's
-// middleware, see the new payload. The original payload is kept too, and a redelivery of the
-// original is skipped as a duplicate.
-//
-// If the message had no event ID, it gets its ID from the corrected payload. You can correct that
-// ID again until the handler commits.
-func WithCorrections(page http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		ctx := context.WithValue(r.Context(), withCorrectionsKey{}, true)
-		page.ServeHTTP(w, r.WithContext(ctx))
-	})
-}
 
 // These context keys are set by [WithoutPayloads] and [WithCorrections], and read by
 // [webUI.identify]. The settings can't be passed directly, because the wrappers accept any

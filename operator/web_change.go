@@ -38,7 +38,7 @@ func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 		if !isSubmitted {
 			return errorView(err)
 		}
-		logChange(ctx, ui.store, visitor.name, req, err)
+		ui.writer.logChange(ctx, visitor.name, req, err)
 		return ui.failedChangeView(ctx, visitor, req, err)
 	}
 
@@ -56,13 +56,13 @@ func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 func (ui *webUI) submitChange(r *http.Request, visitor visitor, req changeRequest, prepared *change) view {
 	ctx := r.Context()
 
-	err := prepared.execute(ctx, ui.store, confirmation{
+	err := prepared.execute(ctx, ui.writer, confirmation{
 		user:                 visitor.name,
 		seenVersion:          r.PostFormValue(fieldSeen),
 		acceptsUnusualAnswer: r.PostFormValue(fieldAnyway) != "",
 		skipTimeout:          webSkipTimeout,
 	})
-	logChange(ctx, ui.store, visitor.name, req, err, prepared.logDetails()...)
+	ui.writer.logChange(ctx, visitor.name, req, err, prepared.logDetails()...)
 
 	if errors.Is(err, errBadAnswer) {
 		// The form itself explains what is wrong with the answer.

@@ -58,8 +58,8 @@ func (ui *webUI) serveCorrection(r *http.Request, visitor visitor, prepared *cha
 		return v
 	}
 
-	err = prepared.execute(r.Context(), ui.store, confirmation{user: visitor.name, seenVersion: prepared.Version()})
-	logChange(r.Context(), ui.store, visitor.name, prepared.changeRequest, err, prepared.logDetails()...)
+	err = prepared.execute(r.Context(), ui.writer, confirmation{user: visitor.name, seenVersion: prepared.Version()})
+	ui.writer.logChange(r.Context(), visitor.name, prepared.changeRequest, err, prepared.logDetails()...)
 	if err != nil {
 		return withFormError(v, err)
 	}

@@ -77,7 +77,7 @@ type notice struct {
 }
 
 // readNotice returns the zero value unless the query comes from [resultQuery].
-func readNotice(ctx context.Context, store Store, query url.Values) notice {
+func readNotice(ctx context.Context, store reader, query url.Values) notice {
 	if retry := readRetryNotice(ctx, store, query); retry.text != "" {
 		return retry
 	}
@@ -94,17 +94,17 @@ func readNotice(ctx context.Context, store Store, query url.Values) notice {
 
 // readRetryNotice reports the progress of a retry, which a running instance performs in the
 // background. It returns the zero value if the query isn't about a retry.
-func readRetryNotice(ctx context.Context, store Store, query url.Values) notice {
+func readRetryNotice(ctx context.Context, store reader, query url.Values) notice {
 	ctx, cancel := context.WithTimeout(ctx, sectionTimeout)
 	defer cancel()
 
 	// The rest of the page reads the same tables, and reports any errors.
-	progress, _ := queryParking(store, func(table *parking.Table) (notice, error) {
+	progress, _ := queryParking(store, func(table parkingTable) (notice, error) {
 		switch {
 		case query.Has(paramAttempts):
 			return readSingleRetry(ctx, store, table, query)
 		case query.Has(paramSince):
-			return readBulkRetry(ctx, store, query)
+			return readBulkRetry(ctx, store, table, query)
 		default:
 			return notice{}, nil
 		}
@@ -120,7 +120,7 @@ func readRetryNotice(ctx context.Context, store Store, query url.Values) notice 
 }
 
 // readSingleRetry reports the progress of one event's retry.
-func readSingleRetry(ctx context.Context, store Store, table *parking.Table, query url.Values) (notice, error) {
+func readSingleRetry(ctx context.Context, store reader, table parkingTable, query url.Values) (notice, error) {
 	event, err := findParked(ctx, table, parseNumber(query.Get(paramParked)))
 	if err != nil {
 		return notice{}, err
@@ -151,10 +151,9 @@ func readSingleRetry(ctx context.Context, store Store, table *parking.Table, que
 }
 
 // readBulkRetry counts all of the handler's events, even if only one group was retried, because an
-// event that fails again may move to another group. It uses [internalTable], so the store must
-// support parking.
-func readBulkRetry(ctx context.Context, store Store, query url.Values) (notice, error) {
-	progress, err := internalTable(store).Progress(ctx, query.Get(paramOwner), parseNumber(query.Get(paramSince)))
+// event that fails again may move to another group.
+func readBulkRetry(ctx context.Context, store reader, table parkingTable, query url.Values) (notice, error) {
+	progress, err := table.Progress(ctx, query.Get(paramOwner), parseNumber(query.Get(paramSince)))
 	if err != nil {
 		return notice{}, err
 	}
@@ -179,7 +178,7 @@ func readBulkRetry(ctx context.Context, store Store, query url.Values) (notice, 
 // endsWithFinalFailure reports whether an OnFinalFailure callback has run since the latest change
 // to a handler's events, such as a retry. Its event has left the parking table as if it had
 // succeeded.
-func endsWithFinalFailure(ctx context.Context, store Store, subscriberID string) bool {
+func endsWithFinalFailure(ctx context.Context, store reader, subscriberID string) bool {
 	// The audit log is best effort, so the notice does without it after an error.
 	latest, _ := listChanges(ctx, store, subscriberID, 1)
 	return slices.ContainsFunc(latest, isFinalFailure)
