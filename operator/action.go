@@ -155,3 +155,20 @@ func (a action) successNotice(events int64) string {
 	}
 	return a.successText
 }
+
+// idLabels names the IDs that the action takes.
+func (a action) idLabels() []string {
+	switch a.kind {
+	case kindHandler, kindAllParked:
+		return []string{"subscriber ID"}
+	case kindGroup:
+		return []string{"subscriber ID", "group"}
+	case kindOutbox:
+		return []string{"outbox name", "message number"}
+	case kindCall:
+		return []string{"call name", "operation key"}
+	case kindEvent, kindParked, kindKey:
+		return []string{"subscriber ID", "event ID"}
+	}
+	return nil
+}

@@ -82,7 +82,7 @@ func prepareDismissGroup(ctx context.Context, store reader, c *change) error {
 
 // applyDismissGroup dismisses the events that the user saw, with an audit record for each.
 func applyDismissGroup(ctx context.Context, store Store, c *change) (bool, error) {
-	for _, f := range c.FailedGroup.coveredBy(c.execution.token) {
+	for _, f := range failuresCoveredBy(c.execution.token, c.FailedGroup) {
 		existed, err := failureLogOf(store).ForgetFailure(ctx, f.Key)
 		if err != nil {
 			return false, err

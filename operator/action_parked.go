@@ -2,9 +2,14 @@ package operator
 
 import (
 	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -65,4 +70,59 @@ func (c *change) updateParked(store Store, update func(table *parking.Table) (in
 func internalTable(store Store) parked.Table {
 	parkingStore, _ := stores.Find[parked.Store](store)
 	return parkingStore.ParkingTable()
+}
+
+// resolveID returns the request's ID in the form that its action expects. For a parked event,
+// that's the event's number.
+func resolveID(ctx context.Context, store reader, req changeRequest) (string, error) {
+	if kind := actions[req.ActionName].kind; kind != kindParked && kind != kindKey {
+		return req.ID, nil
+	}
+
+	return queryWithTimeout(ctx, changeTimeout, func(ctx context.Context) (string, error) {
+		return queryParking(store, func(table parkingTable) (string, error) {
+			return findParkedNumber(ctx, table, req.Owner, req.ID)
+		})
+	})
+}
+
+// findParkedNumber returns the number of the handler's parked event that has id as its number or
+// event ID. It returns "" if no event matches, and refuses to choose if several do.
+func findParkedNumber(ctx context.Context, table parkingTable, owner, id string) (string, error) {
+	if id == "" {
+		return "", nil
+	}
+
+	candidates, err := listParked(ctx, table, parking.Query{EventID: id, Limit: maxParked})
+	if err != nil {
+		return "", err
+	}
+
+	byNumber, err := findParked(ctx, table, parseNumber(id))
+	if err != nil {
+		return "", err
+	}
+	if byNumber != nil && byNumber.EventID != id {
+		candidates = slices.Insert(candidates, 0, *byNumber)
+	}
+
+	events := filter(candidates, func(e parkedEvent) bool { return e.belongsTo(owner) })
+	if len(events) == 0 {
+		return "", nil
+	}
+	if len(events) > 1 {
+		return "", fmt.Errorf("%w: %d parked events have this ID or number; pass one of these numbers instead:%s",
+			errRefused, len(events), numberedChoices(events))
+	}
+	return strconv.FormatInt(events[0].ID, 10), nil
+}
+
+// numberedChoices lists parked events that share an ID, so that the user can pick one by its
+// number.
+func numberedChoices(events []parkedEvent) string {
+	var list strings.Builder
+	for _, e := range firstPage(events) {
+		fmt.Fprintf(&list, "\n  %s  %s, %s: %s", e.numberArg(), eventName(e.EventID), e.Label(), display.Summary(e.Error))
+	}
+	return list.String()
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -106,7 +105,7 @@ func prepareRetryAll(ctx context.Context, store reader, c *change) error {
 
 	c.Parking = &stats
 	c.Owner = stats.Name
-	c.warnOfFinalFailure(finalWarning(bulkFinalRisk(stats.Stuck), cmdline.Format("export", stats.Name)))
+	c.warnOfFinalFailure(retryAllWarning(stats))
 	return nil
 }
 
@@ -176,4 +175,10 @@ func areRetriesPaused(ctx context.Context, store reader, parkingName string) boo
 
 	record, _ := store.Lookup(ctx, pauseKey(events[0].SubscriberID))
 	return record != nil
+}
+
+// warnOfFinalFailure ends the prompt with warning.
+func (c *change) warnOfFinalFailure(warning string) {
+	c.finalWarning = warning
+	c.Consequence += "\n" + warning
 }

@@ -1,11 +1,14 @@
 package operator
 
 import (
+	"cmp"
 	"fmt"
+	"strconv"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -146,6 +149,85 @@ func parkingFullWarning(stats parking.Stats) advice {
 			"If this warning persists, fix and retry the parked events, or raise the limit that the log mentions. " +
 			"If one ordering key has a flood of events that nobody needs, " +
 			fmt.Sprintf(`back them up with "%s" and delete them with "%s".`,
-				cmdline.Format("export", stats.Name), cmdline.Format(discardKeyName, stats.Name, "ID")),
+				cmdline.Format("export", stats.Name), cmdline.Format("discard-key", stats.Name, "ID")),
 	}
+}
+
+// These texts appear in both the CLI and the web UI.
+const (
+	// hiddenText replaces content that the user may not see.
+	hiddenText = "(hidden)"
+
+	unfinishedText = "These handlers subscribe to the same topic but have no claim for this event. " +
+		"They may not have finished processing it, or their claims may have expired."
+
+	noChangesText = "The audit log has no changes for this handler. " +
+		"Records are deleted when the retention period ends, " +
+		"and are only saved if the database user can write to the idempotency_change table."
+
+	retryPausedText = "The handler is paused, so the retry won't start until you resume it."
+)
+
+// eventName returns an event ID for display, or a placeholder if the message had none.
+func eventName(eventID string) string {
+	return cmp.Or(display.Line(eventID), "(no event ID)")
+}
+
+// omittedErrors says how much a group's list of errors leaves out. It returns "" if the list is
+// complete.
+func omittedErrors(list parked.Errors) string {
+	if list.More == 0 {
+		return ""
+	}
+	return "Not shown: " + display.Plural(list.More, "other error") + " affecting " +
+		display.Plural(list.MoreEvents, "event") + "."
+}
+
+// Any retry can be an event's last, so none goes without a warning: the tables hold neither the
+// retry limit nor whether the handler has an OnFinalFailure callback, and a permanent error is final
+// at once. The tables do show which events are stuck, and only those get a caution.
+
+const (
+	finalConsequence = "If the handler has an OnFinalFailure callback, that ends the event and deletes its payload."
+
+	retryingFinalRisk = "Manual retries count toward the retry limit, so another failure may be final."
+)
+
+// FinalWarning says what could be lost by retrying or correcting the event.
+func (e *parkedEvent) FinalWarning() string {
+	risk := retryingFinalRisk
+	if e.IsStuck() {
+		risk = "Caution: this event has no automatic retries left, so another failure may be final."
+	}
+
+	number := strconv.FormatInt(e.ID, 10)
+	return finalWarning(risk, cmdline.FormatWithFlags([]string{"parked", number}, "--json"))
+}
+
+// FinalWarning says what could be lost by retrying the group.
+func (g parkedGroup) FinalWarning() string {
+	return finalWarning(bulkFinalRisk(g.Stuck), g.copyCommand())
+}
+
+// retryAllWarning says what could be lost by retrying all of a handler's parked events.
+func retryAllWarning(stats parking.Stats) string {
+	return finalWarning(bulkFinalRisk(stats.Stuck), cmdline.Format("export", stats.Name))
+}
+
+// copyCommand returns the command that prints the group's events with their payloads.
+func (g parkedGroup) copyCommand() string {
+	return cmdline.FormatWithFlags([]string{"group", g.Name, g.ID}, "--json")
+}
+
+// bulkFinalRisk is for a retry of several events, of which the given number are stuck.
+func bulkFinalRisk(stuck int64) string {
+	if stuck == 0 {
+		return retryingFinalRisk
+	}
+	return "Caution: there are no automatic retries left for " + display.Plural(stuck, "event") +
+		", so another failure may be final."
+}
+
+func finalWarning(risk, copyCommand string) string {
+	return risk + " " + finalConsequence + ` To keep a copy, first save the output of "` + copyCommand + `".`
 }

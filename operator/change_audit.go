@@ -1,12 +1,19 @@
 package operator
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 // forgetSinceName is how the CLI's forget --since appears in the audit log. It has no entry in
@@ -92,4 +99,90 @@ func databasesOf(ctx context.Context, store Store, routingID string) ([]stores.D
 	return stores.Gather(ctx, store, routingID, func(_ context.Context, db stores.Database) ([]stores.Database, error) {
 		return []stores.Database{db}, nil
 	})
+}
+
+// auditSentence returns a sentence such as "ann discarded the event for shipping at 2026-01-02
+// 03:04:05 UTC."
+func auditSentence(record audit.Change) string {
+	if isFinalFailure(record) {
+		return "The event failed permanently in " + display.Line(record.SubscriberID) + " at " +
+			display.ExactTime(record.ChangedAt) + ": " + display.Summary(record.Position)
+	}
+
+	// The record may come from a later release that has more actions.
+	phrase := "ran " + display.Line(record.Action)
+	if known, ok := actions[record.Action]; ok {
+		phrase = known.auditPhrase
+	}
+
+	text := authorName(record) + " " + phrase
+	if record.SubscriberID != "" {
+		text += " for " + display.Line(record.SubscriberID)
+	}
+	text += " at " + display.ExactTime(record.ChangedAt)
+	if record.Position != "" {
+		text += " (" + display.Line(record.Position) + ")"
+	}
+	return text + "."
+}
+
+func authorName(record audit.Change) string {
+	return cmp.Or(display.Line(record.User), "Someone")
+}
+
+// logChange writes the outcome of a request to the application log. details are further key-value
+// pairs, from [change.logDetails].
+func (w writer) logChange(ctx context.Context, user string, req changeRequest, err error, details ...any) {
+	level := slog.LevelInfo
+	if err != nil {
+		level = slog.LevelError
+	}
+
+	// "of" is the handler, call or outbox that the target belongs to, as in the web UI's URLs.
+	args := []any{"user", user, "action", req.ActionName, "of", req.Owner, "id", req.ID}
+	if err != nil {
+		args = append(args, "error", err)
+	}
+	if actions[req.ActionName].ownerIsHandler() {
+		args = append(args, "subscriber", req.Owner)
+	}
+	args = append(args, details...)
+
+	loggerOf(w.store).Log(ctx, level, "idempotency: operator made a change", args...)
+}
+
+func (c *change) logDetails() []any {
+	var args []any
+	if c.NeedsAnswer {
+		args = append(args, "answer", c.Answer, "previous_answer", string(c.Call.Answer))
+	}
+	if c.Parked != nil {
+		args = append(args, "event_id", c.Parked.EventID)
+	}
+	if c.OutboxMessage != nil {
+		args = append(args, "event_id", c.OutboxMessage.ID())
+	}
+	if c.isBulk() {
+		args = append(args, "events", c.execution.events, "token", c.execution.token)
+	}
+	return args
+}
+
+// loggedStore attaches a logger to a store, because [Handler] and [Run] take no options.
+type loggedStore struct {
+	Store
+	logger watermill.LoggerAdapter
+}
+
+// Unwrap lets [stores.Find] reach the optional interfaces of the wrapped store.
+func (s *loggedStore) Unwrap() idempotency.Operator {
+	return s.Store
+}
+
+// loggerOf returns the logger that was passed to [WithLogger], or the default logger.
+func loggerOf(store Store) *slog.Logger {
+	if logged, ok := stores.Find[*loggedStore](store); ok {
+		return logs.To(logged.logger)
+	}
+	return logs.To(nil)
 }

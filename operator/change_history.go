@@ -1,12 +1,10 @@
 package operator
 
 import (
-	"cmp"
 	"context"
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
-	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 // listChanges returns a handler's audit records, newest first. The limit applies to each shard.
@@ -24,31 +22,22 @@ func newestChangeFirst(a, b audit.Change) int {
 	return b.ChangedAt.Compare(a.ChangedAt)
 }
 
-// auditSentence returns a sentence such as "ann discarded the event for shipping at 2026-01-02
-// 03:04:05 UTC."
-func auditSentence(record audit.Change) string {
-	if isFinalFailure(record) {
-		return "The event failed permanently in " + display.Line(record.SubscriberID) + " at " +
-			display.ExactTime(record.ChangedAt) + ": " + display.Summary(record.Position)
-	}
-
-	// The record may come from a later release that has more actions.
-	phrase := "ran " + display.Line(record.Action)
-	if known, ok := actions[record.Action]; ok {
-		phrase = known.auditPhrase
-	}
-
-	text := authorName(record) + " " + phrase
-	if record.SubscriberID != "" {
-		text += " for " + display.Line(record.SubscriberID)
-	}
-	text += " at " + display.ExactTime(record.ChangedAt)
-	if record.Position != "" {
-		text += " (" + display.Line(record.Position) + ")"
-	}
-	return text + "."
+func isFinalFailure(record audit.Change) bool {
+	return record.Action == audit.FinalFailure
 }
 
-func authorName(record audit.Change) string {
-	return cmp.Or(display.Line(record.User), "Someone")
+// readChanges returns the audit records of an event or call. routingID selects the shard, as in
+// [gather].
+func (f finder) readChanges(ctx context.Context, id, routingID string) []audit.Change {
+	// An empty ID would match the records of changes to whole handlers.
+	if id == "" {
+		return nil
+	}
+
+	find := func(ctx context.Context, db database) ([]audit.Change, error) {
+		return db.Audit.Find(ctx, id, maxChanges)
+	}
+	return readSection(ctx, f.sectionReader, changesSection, func(ctx context.Context) ([]audit.Change, error) {
+		return gather(ctx, f.store, routingID, find)
+	})
 }

@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -9,31 +10,9 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
-
-// warnIfUnknownHandler sets a caution if the database has no trace of a handler with the change's
-// subscriber ID. It never refuses the change, because a typo looks the same as a new handler, or
-// one whose first event hangs.
-func (c *change) warnIfUnknownHandler(ctx context.Context, store reader) {
-	// If a shard is down, the other shards' statistics are returned along with the error.
-	stats, err := store.Stats(ctx)
-	similar := similarSubscribers(ctx, store, stats, c.Owner)
-	if slices.Contains(similar, c.Owner) {
-		return
-	}
-
-	c.mayBeMistyped = true
-	if err != nil {
-		c.Caution = "This subscriber ID couldn't be checked against the database, " +
-			"so make sure that it's spelled correctly."
-	} else {
-		c.Caution = "Caution: no events have been processed under this subscriber ID, " +
-			"so it's either new or mistyped. Check the spelling, including the prefix."
-	}
-	if len(similar) > 0 {
-		c.Caution += " " + similarIDsHint(similar)
-	}
-}
 
 // suggestSubscriber returns a line to add to a failed command's output if the user seems to have
 // mistyped a subscriber ID or left out its prefix. Otherwise, it returns "".
@@ -117,10 +96,15 @@ func isSimilar(a, b string) bool {
 	return hasExtraWords(a, b) || hasExtraWords(b, a) || isWithinOneTypo([]rune(a), []rune(b))
 }
 
+// isTypo reports whether two IDs differ only in case, separators, whitespace or one typo.
+func isTypo(a, b string) bool {
+	return isWithinOneTypo([]rune(normalizeID(a)), []rune(normalizeID(b)))
+}
+
 // normalizeID returns the words of an ID in lower case, with one space between them.
 func normalizeID(id string) string {
 	words := strings.FieldsFunc(strings.ToLower(id), func(r rune) bool {
-		return strings.ContainsRune(" .:/-_", r) || isInvisible(r)
+		return strings.ContainsRune(" .:/-_", r) || display.IsInvisible(r)
 	})
 	return strings.Join(words, " ")
 }
@@ -146,4 +130,29 @@ func isWithinOneTypo(a, b []rune) bool {
 		return a[0] == b[1] && a[1] == b[0]
 	}
 	return len(a) <= 1 && len(b) <= 1
+}
+
+// checkSubscriberExists returns an error unless the handler has claims or failed events, or has
+// ever run with parking. It keeps a mistyped ID from looking like an empty result.
+func checkSubscriberExists(ctx context.Context, store reader, id string) error {
+	stats, statsErr := store.Stats(ctx)
+	failed, failuresErr := listFailures(ctx, store, anyEventID, maxItems)
+	names, parkingErr := listParkingNames(ctx, store)
+
+	hasClaims := statsOf(stats, id).Claims > 0
+	hasFailures := slices.ContainsFunc(failed, func(f failure) bool { return f.SubscriberID == id })
+	hasParking := slices.ContainsFunc(names, func(name parked.Name) bool {
+		subscriberID := cmp.Or(name.SubscriberID, name.Name)
+		return name.Name == id || subscriberID == id
+	})
+	if hasClaims || hasFailures || hasParking {
+		return nil
+	}
+
+	// The handler may be in a table that couldn't be read.
+	if err := cmp.Or(statsErr, failuresErr, parkingErr); err != nil {
+		return err
+	}
+	return fmt.Errorf(`subscriber ID %q wasn't found in this database; run "idempotency status" to list the IDs.%s`,
+		id, suggestSubscriber(ctx, store, id))
 }

@@ -1,8 +1,13 @@
 package operator
 
 import (
+	"context"
+	"encoding/hex"
 	"fmt"
+	"strconv"
 	"strings"
+
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // checkToken returns an error unless token was issued for the change's group or ordering key.
@@ -38,4 +43,79 @@ func isSameGroup(a, b string) bool {
 // formatToken builds a token in the format described at [change.checkToken].
 func formatToken(name, cutoff, group string) string {
 	return name + "." + cutoff + "." + group
+}
+
+// groupToken identifies a group's current members by their count and the time of the newest
+// failure. The subscriber ID is hex-encoded, since it may contain dots.
+func groupToken(g failureGroup) string {
+	newest := g[0]
+	name := hex.EncodeToString([]byte(newest.SubscriberID))
+	cutoff := fmt.Sprintf("%d-%d", newest.FailedAt.UnixNano(), len(g))
+	return formatToken(name, cutoff, newest.Group)
+}
+
+// failuresCoveredBy returns the events that were already in the group when token was issued. A
+// malformed token covers none.
+func failuresCoveredBy(token string, g failureGroup) []failure {
+	var (
+		subscriberID string // Only skipped over, since checkToken has compared it.
+		cutoff       int64
+		count        int64
+	)
+	if _, err := fmt.Sscanf(token, "%x.%d-%d.", &subscriberID, &cutoff, &count); err != nil {
+		return nil
+	}
+
+	covered := filter(g, func(f failure) bool { return f.FailedAt.UnixNano() <= cutoff })
+
+	// A slow commit can add a failure from before the cutoff. There's then no telling which events
+	// the user saw.
+	if int64(len(covered)) > count {
+		return nil
+	}
+	return covered
+}
+
+// keyQueue is a parked event and all the events with the same ordering key that are waiting behind
+// it.
+type keyQueue struct {
+	// ids is in ascending order, starting with the event itself.
+	ids []int64
+
+	// token has the format described at [change.checkToken]. Its cutoff is the last ID, since
+	// any event that is parked later gets a higher one.
+	token string
+}
+
+// readKeyQueue pages through the events behind first. After an error, it returns those that it has
+// read so far.
+func readKeyQueue(ctx context.Context, table parkingTable, first *parkedEvent) (*keyQueue, error) {
+	ids := []int64{first.ID}
+	for {
+		last := ids[len(ids)-1]
+
+		// If a query fails after returning some rows, the next one resumes behind them, so only the
+		// error of an empty page is returned.
+		behind, err := table.List(ctx, parking.Query{SameKeyAs: first.ID, After: last, Limit: maxParked})
+		if len(behind) == 0 {
+			token := formatToken("key", strconv.FormatInt(last, 10), digestParked(first))
+			return &keyQueue{ids: ids, token: token}, err
+		}
+
+		for _, event := range behind {
+			ids = append(ids, event.ID)
+		}
+	}
+}
+
+func (q *keyQueue) countBehind() int64 {
+	return int64(len(q.ids) - 1)
+}
+
+// coveredBy returns the IDs of the events that were already parked when token was issued.
+func (q *keyQueue) coveredBy(token string) []int64 {
+	_, afterName, _ := strings.Cut(token, ".")
+	cutoffText, _, _ := strings.Cut(afterName, ".")
+	cutoff := parseNumber(cutoffText)
+	return filter(q.ids, func(id int64) bool { return id <= cutoff })
 }

@@ -43,7 +43,7 @@ type cli struct {
 
 // run runs a command, and warns about any stray whitespace in its IDs.
 func (c *cli) run(ctx context.Context, command string, args []string) error {
-	warning := strings.Join(whitespaceWarnings(command, args), "\n")
+	warning := strings.Join(whitespaceWarnings(idLabels(command), args), "\n")
 	if warning == "" {
 		return c.dispatch(ctx, command, args)
 	}
@@ -96,8 +96,7 @@ func (c *cli) dispatchChange(ctx context.Context, command string, args []string)
 	act, isAction := actions[command]
 	req := changeRequest{ActionName: command, Owner: argAt(args, 0), ID: argAt(args, 1)}
 
-	// For a misused read-only command, act is the zero action, which accepts no token.
-	if err := c.flags.checkToken(act); err != nil {
+	if err := c.flags.checkToken(command); err != nil {
 		return err
 	}
 
@@ -135,10 +134,7 @@ func (c *cli) dispatchChange(ctx context.Context, command string, args []string)
 // argCount returns how many arguments an action takes: an owner, usually an ID, and sometimes an
 // answer or a file.
 func argCount(command string, act action) int {
-	count := 1
-	if act.needsID() {
-		count++
-	}
+	count := len(act.idLabels())
 	if act.NeedsAnswer || command == correctName {
 		count++
 	}
@@ -151,4 +147,87 @@ func argAt(args []string, i int) string {
 		return ""
 	}
 	return args[i]
+}
+
+// idLabels names the leading arguments of a command that are IDs, as opposed to a file name or an
+// answer.
+func idLabels(command string) []string {
+	if act, isAction := actions[command]; isAction {
+		return act.idLabels()
+	}
+	return readCommands[command].idLabels
+}
+
+// readCommand defines a CLI command that changes nothing. The other commands are the [actions].
+type readCommand struct {
+	// idLabels names the command's arguments, all of which are IDs.
+	idLabels []string
+
+	// optionalArgs is how many of the last arguments may be left out.
+	optionalArgs int
+
+	// alwaysPrintsJSON is true if the output is JSON even without --json.
+	alwaysPrintsJSON bool
+
+	// run executes the command. subject is what to inspect, and item selects a group or message
+	// within it. An argument that wasn't given is empty.
+	run func(ctx context.Context, c *cli, subject, item string) error
+}
+
+func (r readCommand) accepts(args []string) bool {
+	maxArgs := len(r.idLabels)
+	minArgs := maxArgs - r.optionalArgs
+	return minArgs <= len(args) && len(args) <= maxArgs
+}
+
+// readCommands maps each read-only command's name to its definition.
+var readCommands = map[string]readCommand{
+	"status": {
+		run: func(ctx context.Context, c *cli, _, _ string) error {
+			return c.runStatus(ctx)
+		},
+	},
+	"version": {
+		run: func(_ context.Context, c *cli, _, _ string) error {
+			return c.runVersion()
+		},
+	},
+	"event": {
+		idLabels: []string{"ID"},
+		run: func(ctx context.Context, c *cli, id, _ string) error {
+			return c.runEvent(ctx, id)
+		},
+	},
+	"parked": {
+		idLabels: []string{"ID"},
+		run: func(ctx context.Context, c *cli, id, _ string) error {
+			return c.runParked(ctx, id)
+		},
+	},
+	"changes": {
+		idLabels: []string{"subscriber ID"},
+		run: func(ctx context.Context, c *cli, subscriberID, _ string) error {
+			return c.runChanges(ctx, subscriberID)
+		},
+	},
+	"export": {
+		idLabels:         []string{"subscriber ID"},
+		alwaysPrintsJSON: true,
+		run: func(ctx context.Context, c *cli, nameOrID, _ string) error {
+			return c.runExport(ctx, nameOrID, anyGroup)
+		},
+	},
+	"group": {
+		idLabels: []string{"subscriber ID", "group"},
+		run: func(ctx context.Context, c *cli, nameOrID, groupID string) error {
+			return c.runGroup(ctx, nameOrID, groupID)
+		},
+	},
+	"outbox": {
+		idLabels:     []string{"outbox name", "message number"},
+		optionalArgs: 1,
+		run: func(ctx context.Context, c *cli, name, number string) error {
+			return c.runOutbox(ctx, name, number)
+		},
+	},
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
@@ -174,4 +175,69 @@ func osUserName() string {
 		return strconv.Itoa(os.Getuid())
 	}
 	return current.Username
+}
+
+// reportChange tells the user about a change that has taken effect.
+func (c *cli) reportChange(ctx context.Context, done *change) {
+	fmt.Fprintln(c.out, cliNotice(done))
+	if c.isWaitingForResume(ctx, done) {
+		fmt.Fprintln(c.out, retryPausedText)
+	}
+}
+
+// isWaitingForResume reports whether a change scheduled a retry for a handler that is paused.
+func (c *cli) isWaitingForResume(ctx context.Context, done *change) bool {
+	switch {
+	case done.startedSingleRetry():
+		return areRetriesPaused(ctx, c.store, done.Parked.Name)
+	case done.startedBulkRetry():
+		return areRetriesPaused(ctx, c.store, done.Owner)
+	default:
+		return false
+	}
+}
+
+// cliNotice says what a change did. If its IDs may be mistyped, the notice includes the command
+// that takes it back.
+func cliNotice(done *change) string {
+	if !done.mayBeMistyped {
+		return done.successNotice(done.execution.events)
+	}
+
+	args := []string{done.undo.command, done.Owner}
+	if done.needsID() {
+		args = append(args, done.ID)
+	}
+	return done.undo.notice + " If you made a typo, undo it with:\n  " + cmdline.Format(args...)
+}
+
+// runPause pauses a handler and waits until it has stopped, so that a script can safely repair the
+// handler's data next.
+func (c *cli) runPause(ctx context.Context, req changeRequest) error {
+	if err := c.runChange(ctx, req); err != nil {
+		return err
+	}
+
+	paused, err := c.writer.waitUntilStopped(ctx, req.Owner)
+	if err != nil {
+		return fmt.Errorf("%w; don't change the handler's data yet, and run this command again to keep waiting", err)
+	}
+	if paused.wasEverIgnored() {
+		c.printPauseCaution(paused)
+		return nil
+	}
+
+	notice := "The handler has stopped. Make sure that every instance uses WithPause, " +
+		"because an idle instance without it can't be detected and would still process its next event."
+	if paused.LastProcessed.IsZero() {
+		notice = "Can't confirm that the pause has taken effect, " +
+			"because no processed events were found for this subscriber ID. " +
+			`Unless the handler is new, run "idempotency status" to check the ID.`
+	}
+	_, err = fmt.Fprintln(c.out, notice)
+	return err
+}
+
+func (p printer) printPauseCaution(paused *pausedHandler) {
+	fmt.Fprintln(p.out, "Caution: the handler", paused.State())
 }

@@ -7,9 +7,6 @@ import (
 	"os"
 )
 
-// stdinPath is the file name that stands for standard input.
-const stdinPath = "-"
-
 // runCorrect replaces a parked event's payload with the contents of a file.
 func (c *cli) runCorrect(ctx context.Context, req changeRequest, path string) error {
 	payload, err := c.readPayloadFile(path)

@@ -8,23 +8,14 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-const (
-	// exportTimeout bounds each query of an export. The export as a whole has no deadline.
-	exportTimeout = time.Minute
-
-	// noRowLimit is the limit for a query that should return every row.
-	noRowLimit = math.MaxInt32
-
-	// anyGroup exports all of a handler's parked events, rather than one group.
-	anyGroup = ""
-)
+// anyGroup exports all of a handler's parked events, rather than one group.
+const anyGroup = ""
 
 // runExport prints a group's events and their complete messages as a JSON array, or all of the
 // handler's parked events for [anyGroup]. After an error, the array is left unclosed, so that no

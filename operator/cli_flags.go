@@ -107,8 +107,9 @@ func setOnce(target *string) func(value string) error {
 }
 
 // checkToken refuses a --token flag that wouldn't limit the action as the user expects.
-func (f cliFlags) checkToken(act action) error {
-	acceptsToken := f.yes && act.usesToken()
+func (f cliFlags) checkToken(command string) error {
+	// A misused read-only command gets the zero action, which accepts no token.
+	acceptsToken := f.yes && actions[command].usesToken()
 	if f.token != "" && !acceptsToken {
 		return fmt.Errorf("%w; --token needs --yes, "+
 			"and only works with retry-group, discard-group, dismiss-group and discard-key", errRefused)
@@ -116,7 +117,7 @@ func (f cliFlags) checkToken(act action) error {
 
 	// For a group, an empty token is documented to select all the current members.
 	isEmpty := f.hasToken && f.token == ""
-	if isEmpty && act.kind == kindKey {
+	if isEmpty && command == discardKeyName {
 		return fmt.Errorf(`%w; the token is empty, so run "idempotency parked ID" to get one`, errRefused)
 	}
 	return nil
@@ -129,7 +130,7 @@ func (f cliFlags) forgetsSince(command string, args []string) bool {
 
 // checkFinalFailures refuses a --final-failures flag that the command would ignore.
 func (f cliFlags) checkFinalFailures(command string, args []string) error {
-	if !f.finalFailures || command == changesName || f.forgetsSince(command, args) {
+	if !f.finalFailures || command == "changes" || f.forgetsSince(command, args) {
 		return nil
 	}
 	return fmt.Errorf("%w: --final-failures only works with changes SUBSCRIBER and forget SUBSCRIBER --since TIME",

@@ -115,9 +115,7 @@ func suggestCommand(typed string) string {
 	names := append(slices.Sorted(maps.Keys(commandHelps)), helpName)
 
 	// A typo in "retry-all" isn't a reason to suggest "retry" too.
-	similar := filter(names, func(name string) bool {
-		return isWithinOneTypo([]rune(normalizeID(typed)), []rune(normalizeID(name)))
-	})
+	similar := filter(names, func(name string) bool { return isTypo(typed, name) })
 	if len(similar) == 0 && typed != "" {
 		similar = filter(names, func(name string) bool { return isSimilar(typed, name) })
 	}

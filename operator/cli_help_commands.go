@@ -91,7 +91,7 @@ to make a backup before you discard events.`,
 		flags:    []string{noPayloadsFlagHelp},
 		examples: []string{"export shipping.create-label > parked.json"},
 	},
-	changesName: {
+	"changes": {
 		usages: []string{"changes SUBSCRIBER [--since TIME] [--final-failures]"},
 		description: `List a handler's manual changes and final failures from the audit log, newest first. To list changes
 to calls and outbox messages, pass '' as the subscriber ID. The list can be long after a bulk

@@ -1,16 +1,11 @@
 package operator
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strconv"
 
-	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // resolveChange is [prepareChange] for an ID that the user typed, which may be anything that the
@@ -72,74 +67,4 @@ func idSpellings(id string) []string {
 		return []string{id, unescaped}
 	}
 	return []string{id}
-}
-
-// resolveID returns the request's ID in the form that its action expects. For a parked event,
-// that's the event's number.
-func resolveID(ctx context.Context, store reader, req changeRequest) (string, error) {
-	if kind := actions[req.ActionName].kind; kind != kindParked && kind != kindKey {
-		return req.ID, nil
-	}
-
-	return queryWithTimeout(ctx, changeTimeout, func(ctx context.Context) (string, error) {
-		return queryParking(store, func(table parkingTable) (string, error) {
-			return findParkedNumber(ctx, table, req.Owner, req.ID)
-		})
-	})
-}
-
-// findParkedNumber returns the number of the handler's parked event that has id as its number or
-// event ID. It returns "" if no event matches, and refuses to choose if several do.
-func findParkedNumber(ctx context.Context, table parkingTable, owner, id string) (string, error) {
-	if id == "" {
-		return "", nil
-	}
-
-	candidates, err := listParked(ctx, table, parking.Query{EventID: id, Limit: maxParked})
-	if err != nil {
-		return "", err
-	}
-
-	byNumber, err := findParked(ctx, table, parseNumber(id))
-	if err != nil {
-		return "", err
-	}
-	if byNumber != nil && byNumber.EventID != id {
-		candidates = slices.Insert(candidates, 0, *byNumber)
-	}
-
-	events := filter(candidates, func(e parkedEvent) bool { return e.belongsTo(owner) })
-	if len(events) == 0 {
-		return "", nil
-	}
-	if len(events) > 1 {
-		return "", fmt.Errorf("%w: %d parked events have this ID or number; pass one of these numbers instead:%s",
-			errRefused, len(events), numberedChoices(events))
-	}
-	return strconv.FormatInt(events[0].ID, 10), nil
-}
-
-// checkSubscriberExists returns an error unless the handler has claims or failed events, or has
-// ever run with parking. It keeps a mistyped ID from looking like an empty result.
-func checkSubscriberExists(ctx context.Context, store reader, id string) error {
-	stats, statsErr := store.Stats(ctx)
-	failed, failuresErr := listFailures(ctx, store, anyEventID, maxItems)
-	names, parkingErr := listParkingNames(ctx, store)
-
-	hasClaims := statsOf(stats, id).Claims > 0
-	hasFailures := slices.ContainsFunc(failed, func(f failure) bool { return f.SubscriberID == id })
-	hasParking := slices.ContainsFunc(names, func(name parked.Name) bool {
-		subscriberID := cmp.Or(name.SubscriberID, name.Name)
-		return name.Name == id || subscriberID == id
-	})
-	if hasClaims || hasFailures || hasParking {
-		return nil
-	}
-
-	// The handler may be in a table that couldn't be read.
-	if err := cmp.Or(statsErr, failuresErr, parkingErr); err != nil {
-		return err
-	}
-	return fmt.Errorf(`subscriber ID %q wasn't found in this database; run "idempotency status" to list the IDs.%s`,
-		id, suggestSubscriber(ctx, store, id))
 }

@@ -142,7 +142,7 @@ func (p printer) printParkedGroup(group *parkedGroup) {
 func (p printer) printFailureGroup(group failureGroup) {
 	p.printField("failed", display.Plural(len(group), "event"))
 	p.printGroupErrors(group.Errors())
-	p.printField("token", group.token())
+	p.printField("token", groupToken(group))
 }
 
 func (p printer) printGroupErrors(list parked.Errors) {

@@ -38,7 +38,7 @@ func (p printer) printLists(l *lists, truncationHint string) error {
 
 	if len(l.FinalFailures) >= perPage {
 		fmt.Fprintln(p.out, "These are the latest final failures. To see them all, run:",
-			cmdline.FormatWithFlags([]string{changesName, l.FinalFailures[0].SubscriberID}, "--final-failures"))
+			cmdline.FormatWithFlags([]string{"changes", l.FinalFailures[0].SubscriberID}, "--final-failures"))
 	}
 	for _, box := range l.Outboxes {
 		p.printOutboxAdvice(box)

@@ -12,7 +12,7 @@ func (c *cli) printable(original *change) *change {
 	redacted := *original
 	redacted.Correction = nil
 	if original.Call != nil {
-		redactedCall := original.Call.redacted()
+		redactedCall := redactCall(*original.Call)
 		redacted.Call = &redactedCall
 	}
 	return &redacted
@@ -34,11 +34,11 @@ func redactLookup(result *lookupResult) {
 
 func redactCalls(calls []call) {
 	for i, c := range calls {
-		calls[i] = c.redacted()
+		calls[i] = redactCall(c)
 	}
 }
 
-func (c call) redacted() call {
+func redactCall(c call) call {
 	c.Request = redactJSON(c.Request)
 	c.Answer = redactJSON(c.Answer)
 	c.Example = redactJSON(c.Example)

@@ -78,10 +78,6 @@ func newestFailureFirst(a, b finalFailure) int {
 	return newestChangeFirst(a.Change, b.Change)
 }
 
-func isFinalFailure(record audit.Change) bool {
-	return record.Action == audit.FinalFailure
-}
-
 // finalFailureOf returns the record of the failure that left a claim, or nil if the claim came about
 // in another way. An older record belongs to a claim that has since been deleted.
 func finalFailureOf(claim *idempotency.Record, records []audit.Change) *audit.Change {

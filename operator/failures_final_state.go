@@ -170,3 +170,22 @@ func claimsIn(shard string, failures []finalFailure) []*idempotency.Record {
 	}
 	return claims
 }
+
+// readFailedEvents returns the latest failure of each event that has failed for good since a time,
+// with its state. It returns an error for a subscriber ID that the database doesn't know.
+func readFailedEvents(ctx context.Context, store reader, subscriberID string, since time.Time) ([]finalFailure, error) {
+	return queryWithTimeout(ctx, exportTimeout, func(ctx context.Context) ([]finalFailure, error) {
+		failures, readErr := readFinalFailures(ctx, store, subscriberID, since, noRowLimit)
+		if len(failures) == 0 && readErr == nil {
+			return nil, checkSubscriberExists(ctx, store, subscriberID)
+		}
+
+		failures = latestPerEvent(failures)
+		loadErr := loadFinalStates(ctx, store, failures)
+		return failures, cmp.Or(readErr, loadErr)
+	})
+}
+
+func inState(failures []finalFailure, state finalState) []finalFailure {
+	return filter(failures, func(failed finalFailure) bool { return failed.State == state })
+}

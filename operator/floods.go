@@ -70,7 +70,7 @@ func (f flood) Command() string {
 	if !f.IsTruncated {
 		flags = append(flags, "--since", f.First.UTC().Format(time.RFC3339))
 	}
-	return cmdline.FormatWithFlags([]string{changesName, f.SubscriberID}, flags...)
+	return cmdline.FormatWithFlags([]string{"changes", f.SubscriberID}, flags...)
 }
 
 // finalFailureSummary is the part of the overview that comes from the audit log.

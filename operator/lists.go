@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"math"
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -10,7 +11,6 @@ import (
 
 const (
 	firstPageNumber = 1
-	maxPageNumber   = 10_000
 
 	// perPage is how many items of each list appear on one page. It must divide [maxParked] evenly,
 	// or [lists.ReachesParkedLimit] is never true.
@@ -19,6 +19,9 @@ const (
 	// maxItems is how many items are read beyond the current page, in order to count and search
 	// them. It also limits queries that have no pages.
 	maxItems = 10_000
+
+	// noRowLimit is the limit for a query that should return every row.
+	noRowLimit = math.MaxInt32
 )
 
 // lists holds the lists that the overview and lookups display in the same way. The overview lists

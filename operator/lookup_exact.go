@@ -140,19 +140,3 @@ func (f finder) readFailures(ctx context.Context, eventID string) []failure {
 		return failed, err
 	})
 }
-
-// readChanges returns the audit records of an event or call. routingID selects the shard, as in
-// [gather].
-func (f finder) readChanges(ctx context.Context, id, routingID string) []audit.Change {
-	// An empty ID would match the records of changes to whole handlers.
-	if id == "" {
-		return nil
-	}
-
-	find := func(ctx context.Context, db database) ([]audit.Change, error) {
-		return db.Audit.Find(ctx, id, maxChanges)
-	}
-	return readSection(ctx, f.sectionReader, changesSection, func(ctx context.Context) ([]audit.Change, error) {
-		return gather(ctx, f.store, routingID, find)
-	})
-}

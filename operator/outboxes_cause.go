@@ -167,7 +167,7 @@ func (o outbox) Advice() *outboxAdvice {
 }
 
 func (o outbox) discardCommand() string {
-	return cmdline.Format(discardOutboxName, o.Name, strconv.FormatInt(o.Failure.Number, 10))
+	return cmdline.Format("discard-outbox", o.Name, strconv.FormatInt(o.Failure.Number, 10))
 }
 
 // discardTopicCommand returns the command line that discards a topic's messages. savePath may be
@@ -177,5 +177,5 @@ func discardTopicCommand(outboxName, topic, savePath string) string {
 	if savePath != "" {
 		flags = append(flags, "--save", savePath)
 	}
-	return cmdline.FormatWithFlags([]string{discardOutboxName, outboxName}, flags...)
+	return cmdline.FormatWithFlags([]string{"discard-outbox", outboxName}, flags...)
 }

@@ -144,12 +144,6 @@ func (e *parkedEvent) stuckAdvice() string {
 	}
 }
 
-// digest identifies the parked message. The number alone isn't enough, because it may be reused
-// after a database failover.
-func (e *parkedEvent) digest() string {
-	return digestValues(e.ID, e.ParkedAt.UnixNano())
-}
-
 // numberArg returns the event's number for a suggested command. With its plus sign, the number
 // can't also match an event ID that consists of digits.
 func (e *parkedEvent) numberArg() string {

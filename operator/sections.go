@@ -13,6 +13,9 @@ import (
 // sectionTimeout bounds the queries for one section of the overview or a lookup.
 const sectionTimeout = 3 * time.Second
 
+// exportTimeout bounds each query of an export. The export as a whole has no deadline.
+const exportTimeout = time.Minute
+
 // sectionReader reads the data for one request, a section at a time.
 //
 // The web UI and CLI are needed most during an incident, when a table may be locked or a shard may

@@ -111,3 +111,133 @@ func (r *sectionReader) readChart(ctx context.Context, subscriberID string) []in
 	}
 	return nil
 }
+
+const (
+	// A busy handler is marked as quiet once it has been idle for quietAfter. The mark ends at
+	// quietUntil, so that it outlasts an outage but doesn't stay forever on a handler that was
+	// removed.
+	quietAfter = 10 * time.Minute
+	quietUntil = 24 * time.Hour
+
+	// To decide whether a handler was busy, the time before its last event is split into buckets.
+	bucketWidth = 5 * time.Minute
+	bucketCount = 15
+
+	// minBucketEvents is how many events make a bucket busy.
+	minBucketEvents = 10
+
+	// minBusyBuckets is how many busy buckets make a handler busy. It leaves room for a deployment
+	// and for traffic that tails off, but excludes a 45-minute batch job, which touches only 10
+	// buckets.
+	minBusyBuckets = 11
+)
+
+// loadFlow checks whether events are flowing: it sets when each handler last processed an event,
+// and marks the handlers that went quiet. Held messages and broker outages leave no trace in the
+// database, so a busy handler that stops is the only sign of them here.
+func (h *handlerActivity) loadFlow(ctx context.Context, store reader) error {
+	for i := range h.subscribers {
+		if err := h.subscribers[i].loadFlow(ctx, store, h.pauses); err != nil {
+			return err
+		}
+	}
+
+	for i, paused := range h.pauses {
+		lastProcessed, err := readLastProcessed(ctx, store, paused.SubscriberID, paused.LastProcessed)
+		if err != nil {
+			return err
+		}
+		h.pauses[i].LastProcessed = lastProcessed
+	}
+	return nil
+}
+
+func (s *subscriber) loadFlow(ctx context.Context, store reader, pauses []pausedHandler) error {
+	// Removed handlers pile up over time and can't be quiet, so they shouldn't cost a query.
+	if time.Since(s.Newest) > quietUntil {
+		return nil
+	}
+
+	lastProcessed, err := readLastProcessed(ctx, store, s.SubscriberID, s.Newest)
+	if err != nil {
+		return err
+	}
+	s.LastProcessed = lastProcessed
+
+	idle := time.Since(lastProcessed)
+	if idle < quietAfter || idle > quietUntil || containsPause(pauses, s.SubscriberID) {
+		return nil
+	}
+
+	buckets, err := s.readBuckets(ctx, store)
+	if err != nil {
+		return err
+	}
+	busyBuckets := filter(buckets, func(events int64) bool { return events >= minBucketEvents })
+	s.IsQuiet = len(busyBuckets) >= minBusyBuckets
+
+	if s.IsQuiet {
+		s.isUsuallyIdle, err = s.wasIdleAtThisTime(ctx, store)
+	}
+	return err
+}
+
+// wasIdleAtThisTime keeps a handler that stops for the night or the weekend from counting as a
+// problem. Users can exempt it from the alert, but have no way to tell the overview.
+func (s *subscriber) wasIdleAtThisTime(ctx context.Context, store reader) (bool, error) {
+	const day = 24 * time.Hour
+
+	for _, age := range []time.Duration{day, 7 * day} {
+		end := time.Now().Add(-age)
+		start := end.Add(-quietAfter)
+
+		// Claims that have expired prove nothing.
+		if s.Oldest.After(start) {
+			break
+		}
+
+		claims, err := countClaims(ctx, store, s.SubscriberID, start, end, 1)
+		if claims == 0 || err != nil {
+			return err == nil, err
+		}
+	}
+	return false, nil
+}
+
+// readBuckets counts the events in each bucket up to the handler's last event, across all shards.
+func (s *subscriber) readBuckets(ctx context.Context, store reader) ([]int64, error) {
+	// A bucket's end is exclusive, and the last event has to be counted.
+	end := s.LastProcessed.Add(time.Millisecond)
+	start := end.Add(-bucketCount * bucketWidth)
+
+	count := func(ctx context.Context, db database) ([][]int64, error) {
+		return db.Queries.CountBetween(ctx, s.SubscriberID, start, end, bucketCount)
+	}
+	perShard, err := gather(ctx, store, allShards, count)
+	if err != nil {
+		return nil, err
+	}
+	if len(perShard) == 0 {
+		return s.readBucketsFromCustomStore(ctx, store, end)
+	}
+
+	totals := make([]int64, bucketCount)
+	for _, buckets := range perShard {
+		for i, events := range buckets {
+			totals[i] += events
+		}
+	}
+	return totals, nil
+}
+
+// readBucketsFromCustomStore has only the Activity method to work with, which always counts up to
+// the present. It asks for extra buckets to cover the time since end, and then drops them.
+func (s *subscriber) readBucketsFromCustomStore(ctx context.Context, store reader, end time.Time) ([]int64, error) {
+	count := bucketCount + int(time.Since(end)/bucketWidth)
+
+	buckets, err := store.Activity(ctx, s.SubscriberID, time.Duration(count)*bucketWidth, count)
+	if err != nil {
+		return nil, err
+	}
+	return buckets[:min(len(buckets), bucketCount)], nil
+}

@@ -31,7 +31,7 @@ type parkedBacklog struct {
 }
 
 func (b parkedBacklog) warning() advice {
-	retry := "Once you've fixed the cause, run: " + cmdline.Format(retryAllName, b.name)
+	retry := "Once you've fixed the cause, run: " + cmdline.Format("retry-all", b.name)
 	if b.isFailing {
 		return advice{
 			Lead: "Many events are failing in " + display.Line(b.name) + ". If a deployment caused this, roll it back.",

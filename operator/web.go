@@ -150,6 +150,8 @@ func (ui *webUI) runLookup(ctx context.Context, query url.Values, visitor visito
 // pageNumber returns the requested page, clamped to a sensible range. A missing or malformed number
 // means the first page.
 func pageNumber(query url.Values) int {
+	const maxPageNumber = 10_000
+
 	number, _ := strconv.Atoi(query.Get(paramPage))
 	return min(max(number, firstPageNumber), maxPageNumber)
 }

@@ -104,7 +104,7 @@ func (f *correctionForm) PreviewToken() string {
 	if err := f.validate(maxFormPayloadBytes); err != nil {
 		return ""
 	}
-	return digest(f.before) + digest(f.after)
+	return f.Digest()
 }
 
 func (f *correctionForm) initialText() string {

@@ -1,24 +1,25 @@
 package operator
 
 import (
+	"context"
 	"fmt"
+	"slices"
 	"strings"
-	"unicode"
 
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 // WhitespaceWarnings points out stray whitespace in the IDs of a request.
 func (r changeRequest) WhitespaceWarnings() []string {
-	return whitespaceWarnings(r.ActionName, []string{r.Owner, r.ID})
+	return whitespaceWarnings(actions[r.ActionName].idLabels(), []string{r.Owner, r.ID})
 }
 
 // whitespaceWarnings returns a warning for each ID among a command's arguments that has stray
-// whitespace. A real ID can contain any of these characters, so trimming the ID could change the
-// wrong event.
-func whitespaceWarnings(command string, args []string) []string {
+// whitespace. labels names those IDs. A real ID can contain any of these characters, so trimming the
+// ID could change the wrong event.
+func whitespaceWarnings(labels, args []string) []string {
 	var warnings []string
-	for i, label := range idLabels(command) {
+	for i, label := range labels {
 		if i >= len(args) || !hasStrayWhitespace(args[i]) {
 			continue
 		}
@@ -32,39 +33,32 @@ func whitespaceWarnings(command string, args []string) []string {
 	return warnings
 }
 
-// idLabels names the leading arguments of a command that are IDs, as opposed to a file name or an
-// answer.
-func idLabels(command string) []string {
-	if act, isAction := actions[command]; isAction {
-		return act.kind.idLabels()
-	}
-	return readCommands[command].idLabels
-}
-
-func (k targetKind) idLabels() []string {
-	switch k {
-	case kindHandler, kindAllParked:
-		return []string{"subscriber ID"}
-	case kindGroup:
-		return []string{"subscriber ID", "group"}
-	case kindOutbox:
-		return []string{"outbox name", "message number"}
-	case kindCall:
-		return []string{"call name", "operation key"}
-	case kindEvent, kindParked, kindKey:
-		return []string{"subscriber ID", "event ID"}
-	}
-	return nil
-}
-
 // hasStrayWhitespace allows plain spaces inside an ID, because the event ID of every CloudEvent has
 // one.
 func hasStrayWhitespace(id string) bool {
-	return strings.Trim(id, " ") != id || strings.ContainsFunc(id, isInvisible)
+	return strings.Trim(id, " ") != id || strings.ContainsFunc(id, display.IsInvisible)
 }
 
-// isInvisible is true for all whitespace but the plain space, and for characters such as the byte
-// order mark.
-func isInvisible(r rune) bool {
-	return r != ' ' && unicode.In(r, unicode.White_Space, unicode.Cc, unicode.Cf)
+// warnIfUnknownHandler sets a caution if the database has no trace of a handler with the change's
+// subscriber ID. It never refuses the change, because a typo looks the same as a new handler, or
+// one whose first event hangs.
+func (c *change) warnIfUnknownHandler(ctx context.Context, store reader) {
+	// If a shard is down, the other shards' statistics are returned along with the error.
+	stats, err := store.Stats(ctx)
+	similar := similarSubscribers(ctx, store, stats, c.Owner)
+	if slices.Contains(similar, c.Owner) {
+		return
+	}
+
+	c.mayBeMistyped = true
+	if err != nil {
+		c.Caution = "This subscriber ID couldn't be checked against the database, " +
+			"so make sure that it's spelled correctly."
+	} else {
+		c.Caution = "Caution: no events have been processed under this subscriber ID, " +
+			"so it's either new or mistyped. Check the spelling, including the prefix."
+	}
+	if len(similar) > 0 {
+		c.Caution += " " + similarIDsHint(similar)
+	}
 }

@@ -69,3 +69,9 @@ func EscapeJSON(text []byte) []byte {
 	}
 	return b.Bytes()
 }
+
+// IsInvisible is true for all whitespace but the plain space, and for characters such as the byte
+// order mark.
+func IsInvisible(r rune) bool {
+	return r != ' ' && unicode.In(r, unicode.White_Space, unicode.Cc, unicode.Cf)
+}
