@@ -8,6 +8,10 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
+	"github.com/watermill-idempotency/idempotency/operator/internal/change"
+	"github.com/watermill-idempotency/idempotency/operator/internal/cli"
+	"github.com/watermill-idempotency/idempotency/operator/internal/web"
 )
 
 // Store is the database that the web UI and CLI work on. The stores in packages postgres and
@@ -31,7 +35,7 @@ type Store interface {
 //
 //	page := operator.Handler(operator.WithLogger(store, logger), authorise)
 func WithLogger(store Store, l watermill.LoggerAdapter) Store {
-	return &loggedStore{Store: store, logger: l}
+	return &change.LoggedStore{Store: store, Logger: l}
 }
 
 // Authorise identifies the user behind a request and reports whether they can make changes and see
@@ -60,7 +64,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 //
 // [web UI reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/operator.md#web-ui
 func Handler(store Store, authorise Authorise) http.Handler {
-	return newWebUI(newReader(store), newWriter(store), authorise)
+	return web.New(backend.NewReader(store), change.NewWriter(store), authorise)
 }
 
 // WithoutPayloads wraps a [Handler] to hide message payloads, metadata, and call requests and
@@ -68,7 +72,7 @@ func Handler(store Store, authorise Authorise) http.Handler {
 // ordering keys, operation keys and errors remain visible.
 func WithoutPayloads(page http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		ctx := context.WithValue(r.Context(), withoutPayloadsKey{}, true)
+		ctx := context.WithValue(r.Context(), web.WithoutPayloadsKey{}, true)
 		page.ServeHTTP(w, r.WithContext(ctx))
 	})
 }
@@ -91,7 +95,7 @@ func WithoutPayloads(page http.Handler) http.Handler {
 // ID again until the handler commits.
 func WithCorrections(page http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		ctx := context.WithValue(r.Context(), withCorrectionsKey{}, true)
+		ctx := context.WithValue(r.Context(), web.WithCorrectionsKey{}, true)
 		page.ServeHTTP(w, r.WithContext(ctx))
 	})
 }
@@ -118,7 +122,7 @@ func WithCorrections(page http.Handler) http.Handler {
 //
 // [CLI reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/operator.md#cli
 func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.Writer) error {
-	return runCLI(ctx, newReader(store), newWriter(store), args, in, out)
+	return cli.Run(ctx, backend.NewReader(store), change.NewWriter(store), args, in, out)
 }
 
 // Usage is help text that lists some of the commands [Run] accepts.

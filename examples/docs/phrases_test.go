@@ -57,6 +57,6 @@ func TestEachWiringLabelIsPartOfAMessage(t *testing.T) {
 func libraryMessages(t *testing.T) string {
 	t.Helper()
 	code := lineComment.ReplaceAllString(libraryCode(t), "")
-	templates := strings.Join(sources(t, "operator/*.html"), "")
+	templates := strings.Join(sources(t, "operator/internal/web/*.html"), "")
 	return concatenation.ReplaceAllString(code, "") + templates
 }

@@ -1,0 +1,79 @@
+package backend
+
+import (
+	"context"
+	"errors"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// ParkingTable is the read-only side of a store's parking table.
+type ParkingTable struct {
+	parkingQueries
+	internalQueries
+}
+
+// parkingQueries are those of [parking.Table].
+type parkingQueries interface {
+	Stats(ctx context.Context) ([]parking.Stats, error)
+	Groups(ctx context.Context, limit int) ([]parking.Group, error)
+	List(ctx context.Context, q parking.Query) ([]parking.Event, error)
+	Content(ctx context.Context, id int64, maxBytes int) (*parking.Content, error)
+}
+
+// internalQueries are those that [parking.Table] doesn't export.
+type internalQueries interface {
+	Names(ctx context.Context) ([]parked.Name, error)
+	Errors(ctx context.Context, token string, limit int) (parked.Errors, error)
+	Progress(ctx context.Context, name string, since int64) (parked.Progress, error)
+}
+
+// Parking returns the store's parking table, or an error that wraps [errors.ErrUnsupported].
+func (r Reader) Parking() (ParkingTable, error) {
+	table, err := parking.TableOf(r.store)
+	if err != nil {
+		return ParkingTable{}, err
+	}
+
+	// TableOf has found the same store.
+	parkingStore, _ := stores.Find[parked.Store](r.store)
+	return ParkingTable{parkingQueries: table, internalQueries: parkingStore.ParkingTable()}, nil
+}
+
+// QueryParking runs query on the store's parking table. Parking is optional, so it isn't an error
+// if the store has no such table or the role may not read it.
+func QueryParking[T any](store Reader, query func(table ParkingTable) (T, error)) (T, error) {
+	table, err := store.Parking()
+	if err != nil {
+		var zero T
+		return zero, IgnoreUnsupported(err)
+	}
+
+	value, err := query(table)
+	return value, IgnoreUnsupported(err)
+}
+
+// WithParking is [QueryParking] for a function that returns only an error.
+func WithParking(store Reader, do func(table ParkingTable) error) error {
+	table, err := store.Parking()
+	if err != nil {
+		return IgnoreUnsupported(err)
+	}
+	return IgnoreUnsupported(do(table))
+}
+
+// IgnoreUnsupported returns nil for an error that only says that parking isn't available.
+func IgnoreUnsupported(err error) error {
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	return err
+}
+
+// IsParkingForbidden reports whether err means that there may be parked events that the role can't
+// see. Such errors also match [errors.ErrUnsupported].
+func IsParkingForbidden(err error) bool {
+	return errors.Is(err, parked.ErrNoAccess) || errors.Is(err, parked.ErrMissingOrNoAccess)
+}

@@ -1,0 +1,245 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/user"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
+	"github.com/watermill-idempotency/idempotency/operator/internal/change"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/operator/internal/report"
+)
+
+const (
+	// cliSkipTimeout is how long a skip waits for the user to restart a hanging instance.
+	cliSkipTimeout = 5 * time.Minute
+
+	// restartHintDelay is how long a skip waits before it suggests that restart.
+	restartHintDelay = 2 * time.Second
+)
+
+// errNotConfirmed gives no advice, because only the user knows whether yes would have been right.
+var errNotConfirmed = fmt.Errorf("%w, because you didn't type yes", change.ErrRefused)
+
+// runChange runs the command for one of the [change.Actions].
+func (c *cli) runChange(ctx context.Context, req change.Request) error {
+	prepared, err := c.resolveChange(ctx, req)
+	if err != nil {
+		return err
+	}
+	return c.confirmAndExecute(ctx, req, prepared)
+}
+
+// confirmAndExecute asks for confirmation, unless --yes is set, and then makes the change. typed is
+// the request as the user entered it.
+func (c *cli) confirmAndExecute(ctx context.Context, typed change.Request, prepared *change.Change) error {
+	if prepared.Caution != "" {
+		// A sentence that was appended to an empty caution starts with a space.
+		fmt.Fprintln(c.out, strings.TrimSpace(prepared.Caution))
+	}
+
+	// It's too late for this run, but people tend to repeat a retry until it works.
+	if c.flags.yes && prepared.FinalWarning != "" {
+		fmt.Fprintln(c.out, prepared.FinalWarning)
+	}
+
+	// checkConfirmation always refuses a malformed answer, so there's no point in asking.
+	if c.flags.yes || prepared.HasMalformedAnswer() {
+		return c.executeAndReport(ctx, prepared, change.Confirmation{SeenVersion: c.unpromptedVersion(prepared)})
+	}
+
+	c.printQuestion(typed, prepared)
+	isConfirmed := c.askForYes(ctx)
+	if !isConfirmed {
+		return errNotConfirmed
+	}
+
+	current, err := c.reload(ctx, prepared)
+	if err != nil {
+		return err
+	}
+
+	// The question included any caution about an unusual answer, so the user has accepted that too.
+	return c.executeAndReport(ctx, current, change.Confirmation{SeenVersion: prepared.Version(), AcceptsUnusualAnswer: true})
+}
+
+// unpromptedVersion returns the version to confirm when the user isn't shown the target. Without
+// --token, a change to a group covers its current members.
+func (c *cli) unpromptedVersion(prepared *change.Change) string {
+	if c.flags.token == "" && prepared.UsesToken() {
+		return prepared.Version()
+	}
+	return c.flags.token
+}
+
+func (c *cli) printQuestion(typed change.Request, prepared *change.Change) {
+	fmt.Fprintf(c.out, "%s\n  %s  %s\n", prepared.Question, display.Line(typed.Owner), display.Line(typed.ID))
+	c.printChange(c.printable(prepared))
+
+	if problem := prepared.AnswerProblem(); problem != "" {
+		fmt.Fprintf(c.out, "Caution: your response %s.\n", problem)
+	}
+}
+
+// askForYes reports whether the user types "yes". It returns false if the input is empty or ctx is
+// canceled, for example by Ctrl+C.
+func (c *cli) askForYes(ctx context.Context) bool {
+	fmt.Fprintf(c.out, "Type yes to continue: ")
+
+	// A read can't be canceled, so it runs in a goroutine that may outlive this call.
+	replies := make(chan string, 1)
+	go func() {
+		// The error is ignored so that input without a final line break still counts.
+		line, _ := bufio.NewReader(c.in).ReadString('\n')
+		replies <- strings.TrimSpace(line)
+	}()
+
+	select {
+	case reply := <-replies:
+		return reply == "yes"
+	case <-ctx.Done():
+		fmt.Fprintln(c.out)
+		return false
+	}
+}
+
+// reload prepares a change again, since its target may have changed while the user was deciding.
+func (c *cli) reload(ctx context.Context, prepared *change.Change) (*change.Change, error) {
+	// For a correction, the parking table itself checks that the old payload is still current.
+	if prepared.Correction != nil {
+		return prepared, nil
+	}
+	return change.Prepare(ctx, c.store, prepared.Request)
+}
+
+func (c *cli) executeAndReport(ctx context.Context, prepared *change.Change, confirmed change.Confirmation) error {
+	err := c.execute(ctx, prepared, confirmed)
+
+	// A bulk change can fail partway through, and what it did until then still has to be reported.
+	if err == nil || prepared.Execution.Events > 0 {
+		c.writer.Log(ctx, osUserName(), prepared.Request, err, c.printable(prepared).LogDetails()...)
+		c.reportChange(ctx, prepared)
+	}
+	return err
+}
+
+func (c *cli) execute(ctx context.Context, prepared *change.Change, confirmed change.Confirmation) error {
+	if prepared.IsSkip {
+		cancelHint := c.scheduleRestartHint()
+		defer cancelHint()
+	}
+
+	confirmed.User = osUserName()
+	confirmed.SkipTimeout = cliSkipTimeout
+	err := prepared.Execute(ctx, c.writer, confirmed)
+
+	// This error quotes the stored answer, which has to stay hidden.
+	if c.flags.noPayloads && errors.Is(err, change.ErrAlreadyAnswered) {
+		return fmt.Errorf("%w a response; to replace it, confirm the change when prompted (--yes isn't enough)",
+			change.ErrAlreadyAnswered)
+	}
+	return err
+}
+
+// scheduleRestartHint tells the user what to do if a skip doesn't finish promptly. The hint is
+// printed from another goroutine, so call cancel before printing anything else.
+func (c *cli) scheduleRestartHint() (cancel func()) {
+	printed := make(chan struct{})
+	timer := time.AfterFunc(restartHintDelay, func() {
+		defer close(printed)
+
+		fmt.Fprintf(c.out, "A running handler seems to have this event locked. "+
+			"If the handler is hung, restart its instance now; this command will wait for up to %s.\n"+
+			"If it's still waiting after the restart, a redelivery has locked the event again, "+
+			"so keep all instances stopped until this command finishes.\n",
+			display.Plural(int(cliSkipTimeout.Minutes()), "minute"))
+	})
+
+	return func() {
+		if !timer.Stop() {
+			<-printed
+		}
+	}
+}
+
+// osUserName returns the name of the user who is running the CLI. In a container, the user may have
+// only a numeric ID.
+func osUserName() string {
+	current, err := user.Current()
+	if err != nil {
+		return strconv.Itoa(os.Getuid())
+	}
+	return current.Username
+}
+
+// reportChange tells the user about a change that has taken effect.
+func (c *cli) reportChange(ctx context.Context, done *change.Change) {
+	fmt.Fprintln(c.out, cliNotice(done))
+	if c.isWaitingForResume(ctx, done) {
+		fmt.Fprintln(c.out, report.RetryPausedText)
+	}
+}
+
+// isWaitingForResume reports whether a change scheduled a retry for a handler that is paused.
+func (c *cli) isWaitingForResume(ctx context.Context, done *change.Change) bool {
+	switch {
+	case done.StartedSingleRetry():
+		return change.AreRetriesPaused(ctx, c.store, done.Parked.Name)
+	case done.StartedBulkRetry():
+		return change.AreRetriesPaused(ctx, c.store, done.Owner)
+	default:
+		return false
+	}
+}
+
+// cliNotice says what a change did. If its IDs may be mistyped, the notice includes the command
+// that takes it back.
+func cliNotice(done *change.Change) string {
+	if !done.MayBeMistyped {
+		return done.SuccessNotice(done.Execution.Events)
+	}
+
+	args := []string{done.Undo.Command, done.Owner}
+	if done.NeedsID() {
+		args = append(args, done.ID)
+	}
+	return done.Undo.Notice + " If you made a typo, undo it with:\n  " + cmdline.Format(args...)
+}
+
+// runPause pauses a handler and waits until it has stopped, so that a script can safely repair the
+// handler's data next.
+func (c *cli) runPause(ctx context.Context, req change.Request) error {
+	if err := c.runChange(ctx, req); err != nil {
+		return err
+	}
+
+	paused, err := c.writer.WaitUntilStopped(ctx, req.Owner)
+	if err != nil {
+		return fmt.Errorf("%w; don't change the handler's data yet, and run this command again to keep waiting", err)
+	}
+	if paused.WasEverIgnored() {
+		c.printPauseCaution(paused)
+		return nil
+	}
+
+	notice := "The handler has stopped. Make sure that every instance uses WithPause, " +
+		"because an idle instance without it can't be detected and would still process its next event."
+	if paused.LastProcessed.IsZero() {
+		notice = "Can't confirm that the pause has taken effect, " +
+			"because no processed events were found for this subscriber ID. " +
+			`Unless the handler is new, run "idempotency status" to check the ID.`
+	}
+	_, err = fmt.Fprintln(c.out, notice)
+	return err
+}
+
+func (p printer) printPauseCaution(paused *report.PausedHandler) {
+	fmt.Fprintln(p.out, "Caution: the handler", paused.State())
+}

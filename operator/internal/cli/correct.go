@@ -1,0 +1,64 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/change"
+)
+
+// runCorrect replaces a parked event's payload with the contents of a file.
+func (c *cli) runCorrect(ctx context.Context, req change.Request, path string) error {
+	payload, err := c.readPayloadFile(path)
+	if err != nil {
+		return err
+	}
+
+	prepared, err := c.resolveChange(ctx, req)
+	if err != nil {
+		return err
+	}
+
+	prepared.Correction.Args = change.CorrectArgs(prepared.Parked, path)
+	if c.flags.exact {
+		prepared.Correction.SetExact(payload)
+	} else {
+		prepared.Correction.SetEdited(payload)
+	}
+	if err := prepared.Correction.Validate(change.MaxCorrectionBytes); err != nil {
+		return err
+	}
+
+	return c.confirmAndExecute(ctx, req, prepared)
+}
+
+func (c *cli) readPayloadFile(path string) ([]byte, error) {
+	if path == change.StdinPath {
+		if !c.flags.yes || c.in == nil {
+			return nil, fmt.Errorf("%w: standard input can't be used for both the payload "+
+				"and the confirmation prompt; pass a file instead, so that you can review the changes first",
+				change.ErrRefused)
+		}
+		return readUpToLimit(c.in)
+	}
+
+	file, err := os.Open(path) //nolint:gosec // Users may name any file.
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w; pass the path of a file that contains the new payload", change.ErrRefused, err)
+	}
+	defer func() { _ = file.Close() }() // The file is only read, so closing it can't lose data.
+
+	return readUpToLimit(file)
+}
+
+// readUpToLimit reads one byte more than a correction may have, so that an oversized payload fails
+// validation instead of being truncated.
+func readUpToLimit(r io.Reader) ([]byte, error) {
+	payload, err := io.ReadAll(io.LimitReader(r, change.MaxCorrectionBytes+1))
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", change.ErrRefused, err)
+	}
+	return payload, nil
+}

@@ -1,0 +1,152 @@
+package cli
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/components/delay"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/change"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/operator/internal/report"
+)
+
+const discardTopicConsequence = "These messages will be deleted so that the ones behind them can go out. " +
+	"Messages that are published from now on aren't affected. " +
+	"A message that an instance is sending right now may still be delivered. This can't be undone."
+
+var errMisplacedTopic = fmt.Errorf("%w; --topic and --save can only be used like this: "+
+	"idempotency discard-outbox OUTBOX --topic TOPIC [--save FILE]", change.ErrRefused)
+
+// runDiscardTopic counts and optionally saves a topic's messages, and then deletes exactly those.
+func (c *cli) runDiscardTopic(ctx context.Context, outboxName string) error {
+	d := &change.TopicDiscard{Outbox: outboxName, Topic: c.flags.topic, SavePath: c.flags.savePath}
+
+	var err error
+	switch {
+	case c.flags.savePath == "":
+		err = d.Prepare(ctx, c.writer, func(*report.OutboxMessage) error { return nil })
+	case c.flags.noPayloads:
+		err = fmt.Errorf("%w; --save writes whole messages, so it can't be combined with --no-payloads", change.ErrRefused)
+	default:
+		err = c.selectAndSave(ctx, d)
+	}
+	if err != nil {
+		return err
+	}
+
+	if !c.confirmDiscardTopic(ctx, d) {
+		return errNotConfirmed
+	}
+	return c.executeDiscardTopic(ctx, d)
+}
+
+// selectAndSave writes the selected messages to a new file, and leaves no file if it fails. It never
+// overwrites one, which after an interrupted discard may hold the only copy of some messages.
+func (c *cli) selectAndSave(ctx context.Context, d *change.TopicDiscard) error {
+	file, err := os.OpenFile(d.SavePath, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if errors.Is(err, os.ErrExist) {
+		return fmt.Errorf("%w: %w; --save needs the path of a file that doesn't exist yet", change.ErrRefused, err)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w; --save needs a path in an existing folder that you can write to", change.ErrRefused, err)
+	}
+
+	buffer := bufio.NewWriter(file)
+	array := jsonArrayWriter{out: buffer}
+	err = d.Prepare(ctx, c.writer, func(msg *report.OutboxMessage) error {
+		return saveError(array.write(entryJSON{Kind: "outbox", Outbox: withDelay(msg)}))
+	})
+	if err != nil {
+		return errors.Join(err, file.Close(), os.Remove(d.SavePath))
+	}
+
+	// Once a write has failed, the later steps only repeat its error.
+	if err := cmp.Or(array.close(), buffer.Flush(), file.Sync(), file.Close()); err != nil {
+		return errors.Join(fmt.Errorf("%w: %w", change.ErrRefused, saveError(err)), os.Remove(d.SavePath))
+	}
+	return nil
+}
+
+func saveError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("the messages couldn't be saved: %w", err)
+}
+
+// withDelay puts a delayed message's due time back into its metadata, where the outbox removed it.
+// Otherwise, the saved message would go out at once if someone published it again.
+func withDelay(msg *report.OutboxMessage) *report.OutboxMessage {
+	// If the outbox kept the delay, DelayOnError may need its original duration.
+	if msg.DueAt.IsZero() || msg.Metadata.Get(delay.DelayedUntilKey) != "" {
+		return msg
+	}
+
+	// The outbox stored the end of the second that the metadata named, and will do so again.
+	until := msg.DueAt.UTC().Truncate(time.Second).Add(-time.Second)
+
+	delayed := message.NewMessage(msg.UUID, nil)
+	maps.Copy(delayed.Metadata, msg.Metadata)
+	delay.Message(delayed, delay.Until(until))
+
+	msg.Metadata = delayed.Metadata
+	return msg
+}
+
+// confirmDiscardTopic shows what would be deleted, and asks for confirmation unless --yes is set.
+func (c *cli) confirmDiscardTopic(ctx context.Context, d *change.TopicDiscard) bool {
+	counts := d.Counts()
+	fmt.Fprintf(c.out, "Messages for the topic %q in %s:\n", d.Topic, display.Line(d.Outbox))
+	c.printField("waiting", display.Plural(counts.Waiting, "message"))
+	if counts.HasDelayedTable {
+		c.printField("delayed", display.Plural(counts.Delayed, "message"))
+	} else {
+		c.printField("delayed", "none found (the delayed table doesn't exist, or this database user can't see it)")
+	}
+	if c.flags.savePath != "" {
+		c.printLineField("saved", c.flags.savePath)
+	}
+
+	if c.flags.yes {
+		return true
+	}
+
+	fmt.Fprintf(c.out, "Discard these messages?\n%s\n", discardTopicConsequence)
+	if c.flags.savePath == "" {
+		fmt.Fprintln(c.out, "To keep a copy, answer no and add --save FILE.")
+	}
+	return c.askForYes(ctx)
+}
+
+func (c *cli) executeDiscardTopic(ctx context.Context, d *change.TopicDiscard) error {
+	err := d.Execute(ctx, osUserName())
+
+	counts := d.Counts()
+	fmt.Fprintf(c.out, "Discarded %s.\n", display.Plural(counts.Discarded, "message"))
+
+	if err != nil && c.flags.savePath != "" {
+		return fmt.Errorf("%w; to finish, keep the saved file and run the command again with a different file name",
+			err)
+	}
+	if err != nil {
+		return fmt.Errorf("%w; to finish, run the command again", err)
+	}
+
+	if gone := counts.Waiting + counts.Delayed - counts.Discarded; gone > 0 {
+		fmt.Fprintf(c.out, "Skipped %s that had already been published or removed.\n", display.Plural(gone, "message"))
+	}
+	if counts.Newer > 0 {
+		fmt.Fprintf(c.out, "Kept %s that arrived after the command started. "+
+			"To discard everything, stop publishing to the topic and run the command again.\n",
+			display.Plural(counts.Newer, "message"))
+	}
+	return nil
+}

@@ -1,0 +1,197 @@
+package report
+
+import (
+	"context"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// NoPayload is the payload limit that leaves a message's contents unread.
+const NoPayload = 0
+
+// Finder runs one lookup for the CLI or the web UI. Lookups don't fail: any errors are part of the
+// result. They accumulate in the shared [sectionReader], so each lookup needs a new finder.
+type Finder struct {
+	*sectionReader
+
+	// page is the requested page of the result's lists, counting from 1.
+	page int
+
+	// payloadBytes is how much of a stored message to read.
+	payloadBytes int
+}
+
+func NewFinder(store backend.Reader, page, payloadBytes int) Finder {
+	return Finder{
+		sectionReader: &sectionReader{store: store},
+		page:          page,
+		payloadBytes:  payloadBytes,
+	}
+}
+
+// LookupExact finds only the event or call with exactly this ID. Unlike [Finder.Search], it doesn't
+// clean up the ID or add partial matches.
+func (f Finder) LookupExact(ctx context.Context, id string) *Result {
+	exact := f.readExact(ctx, id)
+
+	// A call's audit records are in the shard of its operation key.
+	routingID := id
+	if len(exact.Calls) > 0 {
+		routingID = exact.Calls[0].Key
+	}
+	exact.Changes = f.ReadChanges(ctx, id, routingID)
+
+	return &Result{
+		Text:       id,
+		exactMatch: exact,
+		Lists:      Lists{page: FirstPageNumber, Missing: f.missing},
+	}
+}
+
+// LookupParked finds a parked event by its number, which works even if its event ID is missing or
+// shared. If no event has that number, it tries each of fallbackEventIDs. Only a match by number
+// includes audit records.
+func (f Finder) LookupParked(ctx context.Context, numberText string, fallbackEventIDs ...string) *Result {
+	var exact exactMatch
+	if number := backend.ParseNumber(numberText); number > 0 {
+		exact.parkedMatch = f.readParkedMatch(ctx, parking.Query{ID: number})
+	}
+
+	title := "Parked event " + numberText
+	if len(exact.Parked) > 0 {
+		eventID := exact.Parked[0].EventID
+		title = eventID
+		exact.Changes = f.ReadChanges(ctx, eventID, eventID)
+	} else {
+		exact.parkedMatch = f.readFirstParkedMatch(ctx, fallbackEventIDs)
+	}
+
+	return &Result{
+		Text:       title,
+		exactMatch: exact,
+		Lists: Lists{
+			page:         FirstPageNumber,
+			Pauses:       exact.pauses,
+			ParkingStats: exact.parkingStats,
+			Missing:      f.missing,
+		},
+		NotFoundText: "No matching parked event was found. It may have been processed or discarded.",
+	}
+}
+
+// readFirstParkedMatch returns the parked events for the first of eventIDs that has any.
+func (f Finder) readFirstParkedMatch(ctx context.Context, eventIDs []string) parkedMatch {
+	for _, eventID := range eventIDs {
+		// A query for an empty ID would match every event.
+		if eventID == "" {
+			continue
+		}
+
+		match := f.readParkedMatch(ctx, parking.Query{EventID: eventID})
+		if len(match.Parked) > 0 {
+			return match
+		}
+	}
+	return parkedMatch{}
+}
+
+// LookupGroup finds a handler's failed and parked events that belong to one error group.
+func (f Finder) LookupGroup(ctx context.Context, nameOrID, groupID string) *Result {
+	failed := readSection(ctx, f.sectionReader, "failed events", func(ctx context.Context) (FailureGroup, error) {
+		return FindFailureGroup(ctx, f.store, nameOrID, groupID, MaxItems)
+	})
+	parked := readParkingSection(ctx, f.sectionReader, "the group",
+		func(ctx context.Context, table backend.ParkingTable) (*ParkedGroup, error) {
+			return FindParkedGroup(ctx, table, nameOrID, groupID)
+		})
+
+	var members []ParkedEvent
+	if parked != nil {
+		members = f.readParkedList(ctx, parking.Query{Name: parked.Name, Group: groupID})
+	}
+
+	// ParkedGroup and FailedGroup are shown as summaries, while Lists has a row for each member.
+	return &Result{
+		Text:        nameOrID,
+		ParkedGroup: parked,
+		FailedGroup: failed,
+		Lists:       Lists{page: f.page, failureGroups: ungrouped(failed), parkedEvents: members, Missing: f.missing},
+		NotFoundText: "This handler has no group with that ID. " +
+			"The group's events may have been processed, discarded or dismissed.",
+	}
+}
+
+// LookupHandler finds a handler's pause and audit records.
+func (f Finder) LookupHandler(ctx context.Context, subscriberID string) *Result {
+	pauses := f.readPauses(ctx, subscriberID)
+
+	// The extra record reveals whether there is another page.
+	limit := f.page*PerPage + 1
+	changes := readSection(ctx, f.sectionReader, changesSection, func(ctx context.Context) ([]audit.Change, error) {
+		return ListChanges(ctx, f.store, subscriberID, limit)
+	})
+
+	return &Result{
+		Text:         subscriberID,
+		IsHandler:    true,
+		Lists:        Lists{page: f.page, Pauses: pauses, changes: changes, Missing: f.missing},
+		NotFoundText: NoChangesText,
+	}
+}
+
+// LookupOutboxMessage finds a message in an outbox, or the outbox's first message if numberText is
+// empty.
+func (f Finder) LookupOutboxMessage(ctx context.Context, name, numberText string) *Result {
+	msg := readSection(ctx, f.sectionReader, "the outbox", func(ctx context.Context) (*OutboxMessage, error) {
+		return FindOutboxMessage(ctx, f.store, name, numberText, f.payloadBytes)
+	})
+
+	result := &Result{
+		Text:          name,
+		OutboxMessage: msg,
+		Lists:         Lists{page: FirstPageNumber, Missing: f.missing},
+		NotFoundText: "No matching message was found. " +
+			"Either it has been published or discarded, or the outbox name is wrong.",
+	}
+
+	if msg == nil && len(f.missing) == 0 {
+		// This only adds a hint, so trouble with some other outbox doesn't fail the lookup.
+		boxes, _ := backend.QueryWithTimeout(ctx, SectionTimeout, func(ctx context.Context) (outboxList, error) {
+			return listOutboxes(ctx, f.store)
+		})
+		result.NotFoundText += maybeDelayedHint(boxes.readable)
+	}
+	return result
+}
+
+// readParkedList reads parked events up to the requested page. It reads enough extra events to
+// reveal whether there is another page, even after a search has removed those that it shows in
+// detail.
+func (f Finder) readParkedList(ctx context.Context, query parking.Query) []ParkedEvent {
+	query.Limit = min(f.page*PerPage+maxDetailed+1, MaxParked)
+
+	return readParkingSection(ctx, f.sectionReader, "parked events",
+		func(ctx context.Context, table backend.ParkingTable) ([]ParkedEvent, error) {
+			return ListParked(ctx, table, query)
+		})
+}
+
+// readPauses returns the pauses of the given handlers, without duplicates.
+func (f Finder) readPauses(ctx context.Context, subscriberIDs ...string) []PausedHandler {
+	var pauses []PausedHandler
+	for _, subscriberID := range subscriberIDs {
+		if containsPause(pauses, subscriberID) || !backend.IsStorable(subscriberID) {
+			continue
+		}
+
+		paused := readSection(ctx, f.sectionReader, "the pause", func(ctx context.Context) (*PausedHandler, error) {
+			return FindPause(ctx, f.store, subscriberID)
+		})
+		if paused != nil {
+			pauses = append(pauses, *paused)
+		}
+	}
+	return pauses
+}

@@ -1,0 +1,143 @@
+package report
+
+import (
+	"context"
+	"slices"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+const (
+	// maxDetailed is how many parked events one lookup shows in full.
+	maxDetailed = 5
+
+	// maxChanges is how many audit records a lookup reads for one event or call.
+	maxChanges = 100
+
+	changesSection = "changes by people"
+)
+
+// exactMatch is everything that is stored under one event ID or call ID, across all handlers.
+type exactMatch struct {
+	parkedMatch
+
+	Records []*idempotency.Record
+	Failed  []Failure
+	Calls   []Call
+	Changes []audit.Change
+}
+
+func (m exactMatch) exists() bool {
+	return len(m.Parked) > 0 || len(m.Records) > 0 || len(m.Failed) > 0 || len(m.Calls) > 0 || len(m.Changes) > 0
+}
+
+// parkedMatch holds parked events with their details. It includes the state of their handlers,
+// which may explain why the events aren't being retried.
+type parkedMatch struct {
+	Parked       []ParkedEvent
+	pauses       []PausedHandler
+	parkingStats []parking.Stats
+}
+
+// readExact reads everything stored under id except for the audit records, which
+// [Finder.ReadChanges] reads. An empty id finds the failures of messages that had no event ID.
+func (f Finder) readExact(ctx context.Context, id string) exactMatch {
+	var match exactMatch
+	if !backend.IsStorable(id) {
+		return match
+	}
+
+	// Parked events must be read before claims. An event gets its claim before it leaves the
+	// parking table, so in this order a concurrent retry can't hide it from both queries.
+	if id != "" {
+		match.parkedMatch = f.readParkedMatch(ctx, parking.Query{EventID: id})
+	}
+	match.Records = f.readClaims(ctx, id)
+	match.Failed = f.readFailures(ctx, id)
+	match.Calls = readSection(ctx, f.sectionReader, "the call", func(ctx context.Context) ([]Call, error) {
+		return findCalls(ctx, f.store, id)
+	})
+	return match
+}
+
+func (f Finder) readParkedMatch(ctx context.Context, query parking.Query) parkedMatch {
+	events := readParkingSection(ctx, f.sectionReader, "the parked event",
+		func(ctx context.Context, table backend.ParkingTable) ([]ParkedEvent, error) {
+			return f.listParkedInDetail(ctx, table, query)
+		})
+	if len(events) == 0 {
+		return parkedMatch{}
+	}
+
+	var subscriberIDs, names []string
+	for _, e := range events {
+		subscriberIDs = append(subscriberIDs, e.SubscriberID)
+		names = append(names, e.Name)
+	}
+
+	pauses := f.readPauses(ctx, subscriberIDs...)
+	allStats := f.readParkingStats(ctx)
+
+	return parkedMatch{
+		Parked:       events,
+		pauses:       pauses,
+		parkingStats: Filter(allStats, func(stats parking.Stats) bool { return slices.Contains(names, stats.Name) }),
+	}
+}
+
+// listParkedInDetail returns the matching events even if some of their details can't be read.
+func (f Finder) listParkedInDetail(
+	ctx context.Context, table backend.ParkingTable, query parking.Query,
+) ([]ParkedEvent, error) {
+	query.Limit = maxDetailed
+	events, err := ListParked(ctx, table, query)
+	if err != nil {
+		return events, err
+	}
+
+	for i := range events {
+		e := &events[i]
+		e.Call, e.callAdvice = explainCall(ctx, f.store, e.Error)
+		if err := e.LoadNeighbors(ctx, table); err != nil {
+			return events, err
+		}
+		if f.payloadBytes == NoPayload {
+			continue
+		}
+		if err := e.LoadContent(ctx, table, f.payloadBytes); err != nil {
+			return events, err
+		}
+	}
+	return events, nil
+}
+
+// readClaims returns an event's claims, leaving out those that only store a pause.
+func (f Finder) readClaims(ctx context.Context, eventID string) []*idempotency.Record {
+	records := readSection(ctx, f.sectionReader, "the event", func(ctx context.Context) ([]*idempotency.Record, error) {
+		return f.store.Find(ctx, eventID)
+	})
+	return Filter(records, func(record *idempotency.Record) bool { return !pause.Owns(record.SubscriberID) })
+}
+
+func (f Finder) readFailures(ctx context.Context, eventID string) []Failure {
+	return readSection(ctx, f.sectionReader, "the event's error", func(ctx context.Context) ([]Failure, error) {
+		entries, err := ListFailures(ctx, f.store, eventID, MaxItems)
+
+		var failed []Failure
+		for _, entry := range entries {
+			// The store takes an empty event ID to mean all events.
+			isOtherEvent := eventID == "" && entry.EventID != ""
+			if isOtherEvent || entry.IsOverflow() {
+				continue
+			}
+
+			entry.Call, entry.callAdvice = explainCall(ctx, f.store, entry.Error)
+			failed = append(failed, entry)
+		}
+		return failed, err
+	})
+}

@@ -1,0 +1,187 @@
+package report
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+const (
+	// outboxStuckAfter is how long a message may wait before its outbox needs attention, whatever
+	// the cause. For a delayed message, it counts from the due time. The alerting rules use the same
+	// threshold.
+	outboxStuckAfter = 5 * time.Minute
+
+	// firstOutboxMessage selects an outbox's first message, whatever its number.
+	firstOutboxMessage = 0
+)
+
+// Outbox summarizes an outbox table. In a sharded store, its name has the form "shard/table".
+type Outbox struct {
+	idempotency.OutboxStats
+
+	// First is the next message to be published, without its payload and metadata. It's nil if the
+	// outbox is empty.
+	First *OutboxMessage `json:",omitempty"`
+
+	// HasOverdue is true if a delayed message should have gone out long ago.
+	HasOverdue bool `json:",omitempty"`
+
+	// These are set by [diagnoseOutboxes].
+	Cause               outboxCause    `json:",omitempty"`
+	Failure             *outboxFailure `json:",omitempty"`
+	isFailureUnreadable bool
+	wasJustUnblocked    bool
+}
+
+func (o Outbox) needsAttention() bool {
+	return o.IsStuck() || o.HasOverdue
+}
+
+func (o Outbox) isTroubled() bool {
+	return o.needsAttention() || o.hasUnreadableDelayed()
+}
+
+// IsStuck reports whether the outbox itself is blocked, or a message has been in it for too long.
+func (o Outbox) IsStuck() bool {
+	if o.Cause != causeUnknown && o.Cause != causeBacklog {
+		return true
+	}
+	return o.Messages > 0 && time.Since(o.Oldest) >= outboxStuckAfter
+}
+
+// Count formats the number of waiting messages, with a tilde if it's an estimate.
+func (o Outbox) Count() string {
+	if o.Messages > outboxes.MaxCounted {
+		return "~" + display.Plural(o.Messages, "message")
+	}
+	return display.Plural(o.Messages, "message")
+}
+
+// OutboxMessage is a message that is waiting in an outbox.
+type OutboxMessage struct {
+	Outbox string
+	outboxes.Message
+
+	// DB and Table say where the message is stored.
+	DB    backend.Database `json:"-"`
+	Table string           `json:"-"`
+}
+
+// ID returns the ID under which a discard is recorded, and so the ID to search for afterwards.
+func (m OutboxMessage) ID() string {
+	return cmp.Or(m.EventID, m.UUID)
+}
+
+// CopyCommand returns the command line that prints the whole message.
+func (m OutboxMessage) CopyCommand() string {
+	return cmdline.FormatWithFlags([]string{"outbox", m.Outbox, strconv.FormatInt(m.Number, 10)}, "--json")
+}
+
+type outboxList struct {
+	readable []Outbox
+
+	// hasForbidden is true if there is also an outbox that the role may not read.
+	hasForbidden bool
+}
+
+// listOutboxes returns the outboxes of all shards. A missing privilege isn't an error, because the
+// status command has to keep succeeding for roles that have no access to outboxes.
+func listOutboxes(ctx context.Context, store backend.Reader) (outboxList, error) {
+	// Shards are queried concurrently.
+	var hasForbidden atomic.Bool
+
+	listShard := func(ctx context.Context, db backend.Database) ([]Outbox, error) {
+		stats, listErr := db.Outboxes.ListReadable(ctx)
+		if errors.Is(listErr, outboxes.ErrNoAccess) {
+			hasForbidden.Store(true)
+			listErr = nil
+		}
+
+		list, messagesErr := withFirstMessages(ctx, db, stats)
+		return list, errors.Join(listErr, messagesErr)
+	}
+
+	readable, err := backend.Gather(ctx, store, backend.AllShards, listShard)
+	return outboxList{readable: readable, hasForbidden: hasForbidden.Load()}, err
+}
+
+// withFirstMessages returns an outbox for each of stats, even if its first message can't be read.
+func withFirstMessages(ctx context.Context, db backend.Database, stats []idempotency.OutboxStats) ([]Outbox, error) {
+	var errs []error
+	list := make([]Outbox, len(stats))
+	for i, stat := range stats {
+		list[i].OutboxStats = stat
+		list[i].Name = ShardPrefix(db.Shard) + stat.Name
+		list[i].HasOverdue = isOverdue(stat.Delayed)
+
+		if stat.Messages > 0 {
+			first, err := readOutboxMessage(ctx, db, stat.Name, firstOutboxMessage, NoPayload)
+			list[i].First = first
+			errs = append(errs, err)
+		}
+	}
+	return list, errors.Join(errs...)
+}
+
+// FindOutboxMessage returns the message with the number that the user entered, or the first message
+// if numberText is empty. It returns nil if there is no such message.
+func FindOutboxMessage(
+	ctx context.Context, store backend.Reader, name, numberText string, payloadBytes int,
+) (*OutboxMessage, error) {
+	number := int64(firstOutboxMessage)
+	if numberText != "" {
+		number = backend.ParseNumber(numberText)
+		if number <= 0 {
+			return nil, nil
+		}
+	}
+
+	findInShard := func(ctx context.Context, db backend.Database) ([]*OutboxMessage, error) {
+		table, isInShard := strings.CutPrefix(name, ShardPrefix(db.Shard))
+		if !isInShard {
+			return nil, nil
+		}
+
+		msg, err := readOutboxMessage(ctx, db, table, number, payloadBytes)
+		if msg == nil {
+			return nil, err
+		}
+		return []*OutboxMessage{msg}, nil
+	}
+
+	// Once the message is found, it doesn't matter if another shard is down.
+	found, err := backend.Gather(ctx, store, backend.AllShards, findInShard)
+	if len(found) > 0 {
+		return found[0], nil
+	}
+	return nil, err
+}
+
+func readOutboxMessage(
+	ctx context.Context, db backend.Database, table string, number int64, payloadBytes int,
+) (*OutboxMessage, error) {
+	msg, err := db.Outboxes.Message(ctx, table, number, payloadBytes)
+	if err != nil || msg == nil {
+		return nil, err
+	}
+	return &OutboxMessage{Outbox: ShardPrefix(db.Shard) + table, Message: *msg, DB: db, Table: table}, nil
+}
+
+// ShardPrefix returns what precedes the name of an outbox's table in the given shard.
+func ShardPrefix(shard string) string {
+	if shard == "" {
+		return ""
+	}
+	return shard + "/"
+}

@@ -1,0 +1,112 @@
+package report
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// ParkedGroup is a set of one handler's parked events that failed in the same way.
+type ParkedGroup struct {
+	parking.Group
+
+	// Only is the group's event if it has just one, which the overview then shows in place of the
+	// group. It's set by [listParkedGroups].
+	Only *ParkedEvent `json:"-"`
+
+	// Errors counts the group's distinct errors. It's set by [FindParkedGroup].
+	Errors parked.Errors `json:"-"`
+}
+
+func newParkedGroup(group parking.Group) ParkedGroup {
+	group.Error = fault.ForOperators(group.Error)
+	return ParkedGroup{Group: group}
+}
+
+// IsConflict reports whether the events were rejected because different events have the same IDs.
+func (g ParkedGroup) IsConflict() bool {
+	return fault.IsConflict(g.Error)
+}
+
+// Label says what the events are waiting for, with counts if they aren't all in the same state.
+func (g ParkedGroup) Label() string {
+	counts := []struct {
+		state  parking.State
+		events int64
+	}{
+		{state: parking.Stuck, events: g.Stuck},
+		{state: parking.Unavailable, events: g.Unavailable},
+		{state: parking.Retrying, events: g.Events - g.Stuck - g.Unavailable},
+	}
+
+	var parts []string
+	for _, count := range counts {
+		label := parkedStateLabels[count.state]
+		switch {
+		case count.events == g.Events:
+			parts = append(parts, label)
+		case count.events > 1 && count.state == parking.Stuck:
+			parts = append(parts, display.Count(count.events)+" need attention")
+		case count.events > 0:
+			parts = append(parts, display.Count(count.events)+" "+label)
+		}
+	}
+	return strings.Join(parts, ", ")
+}
+
+// listParkedGroups returns the groups of all handlers. Loading Only takes a query per group, so
+// that's done just for the given page. After an error, it returns what it has read so far.
+func listParkedGroups(ctx context.Context, table backend.ParkingTable, page int) ([]ParkedGroup, error) {
+	rows, err := table.Groups(ctx, MaxParked)
+
+	var groups []ParkedGroup
+	for _, row := range rows {
+		groups = append(groups, newParkedGroup(row))
+	}
+	if err != nil {
+		return groups, err
+	}
+
+	shown := onPage(groups, page)
+	for i, group := range shown {
+		if group.Events != 1 {
+			continue
+		}
+
+		shown[i].Only, err = FindParked(ctx, table, group.First)
+		if err != nil {
+			return groups, err
+		}
+	}
+	return groups, nil
+}
+
+// FindParkedGroup returns a handler's group with its errors, or nil if there is no such group.
+func FindParkedGroup(ctx context.Context, table backend.ParkingTable, nameOrID, groupID string) (*ParkedGroup, error) {
+	name, err := ResolveParkingName(ctx, table, nameOrID)
+	if err != nil {
+		return nil, err
+	}
+
+	// A query that fails partway still returns some rows, so its error matters only if the group
+	// isn't among them.
+	rows, err := table.Groups(ctx, MaxParked)
+	index := slices.IndexFunc(rows, func(row parking.Group) bool { return row.Name == name && row.ID == groupID })
+	if index < 0 {
+		return nil, err
+	}
+
+	group := newParkedGroup(rows[index])
+	group.Errors, err = table.Errors(ctx, group.Token, PerPage)
+	for i, common := range group.Errors.Commonest {
+		group.Errors.Commonest[i].Error = cmp.Or(fault.ForOperators(common.Error), "No error yet")
+	}
+	return &group, err
+}

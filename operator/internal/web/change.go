@@ -1,0 +1,99 @@
+package web
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/change"
+)
+
+// webSkipTimeout is how long a skip waits for the user to restart a hanging instance. Proxies often
+// abort a request after a minute. The confirmation page in page.html quotes this value.
+const webSkipTimeout = 50 * time.Second
+
+// These are the fields of the confirmation forms in the templates.
+const (
+	fieldAnswer  = "answer"  // A call's response, or a corrected payload.
+	fieldSeen    = "seen"    // The version of the target that the user saw.
+	fieldAnyway  = "anyway"  // Set if the user insists on an unusual answer.
+	fieldPreview = "preview" // Identifies the diff that the user saw.
+)
+
+// serveChange makes a change if the request is a POST, and otherwise asks for confirmation. The
+// caller has checked the visitor's permissions.
+func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
+	ctx := r.Context()
+	query := r.URL.Query()
+	isSubmitted := r.Method == http.MethodPost
+
+	req := change.Request{
+		ActionName: query.Get(paramAction),
+		Owner:      query.Get(paramOwner),
+		ID:         query.Get(paramID),
+		Answer:     r.PostFormValue(fieldAnswer),
+	}
+
+	prepared, err := change.Prepare(ctx, ui.store, req)
+	if err != nil {
+		if !isSubmitted {
+			return errorView(err)
+		}
+		ui.writer.Log(ctx, visitor.name, req, err)
+		return ui.failedChangeView(ctx, visitor, req, err)
+	}
+
+	if prepared.Correction != nil {
+		return ui.serveCorrection(r, visitor, prepared)
+	}
+	if !isSubmitted {
+		return confirmationView(http.StatusOK, prepared)
+	}
+	return ui.submitChange(r, visitor, req, prepared)
+}
+
+// submitChange executes and logs a change. req is the request as it was submitted, whereas
+// preparing it may have replaced the Owner with the handler's parking name.
+func (ui *webUI) submitChange(r *http.Request, visitor visitor, req change.Request, prepared *change.Change) view {
+	ctx := r.Context()
+
+	err := prepared.Execute(ctx, ui.writer, change.Confirmation{
+		User:                 visitor.name,
+		SeenVersion:          r.PostFormValue(fieldSeen),
+		AcceptsUnusualAnswer: r.PostFormValue(fieldAnyway) != "",
+		SkipTimeout:          webSkipTimeout,
+	})
+	ui.writer.Log(ctx, visitor.name, req, err, prepared.LogDetails()...)
+
+	if errors.Is(err, change.ErrBadAnswer) {
+		// The form itself explains what is wrong with the answer.
+		v := confirmationView(http.StatusUnprocessableEntity, prepared)
+		v.IsAnswerRejected = true
+		return v
+	}
+	if err != nil {
+		return ui.failedChangeView(ctx, visitor, req, err)
+	}
+	return redirectToResult(prepared)
+}
+
+// failedChangeView asks for confirmation again if the target has changed since the user saw it, and
+// otherwise shows the error.
+func (ui *webUI) failedChangeView(ctx context.Context, visitor visitor, req change.Request, cause error) view {
+	// This error quotes the stored answer, so a visitor who may not see that is just asked again.
+	revealsAnswer := visitor.HidesPayloads && errors.Is(cause, change.ErrAlreadyAnswered)
+	if !errors.Is(cause, change.ErrStale) && !revealsAnswer {
+		return errorView(cause)
+	}
+
+	current, err := change.Prepare(ctx, ui.store, req)
+	if err != nil {
+		return errorView(err)
+	}
+
+	v := confirmationView(http.StatusConflict, current)
+	v.Notice = "Nothing was changed, because this item has been updated since you opened the page. " +
+		"Review it and try again."
+	return v
+}

@@ -1,0 +1,132 @@
+package web
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
+	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
+	"github.com/watermill-idempotency/idempotency/operator/internal/change"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+const (
+	// maxFormPayloadBytes is the size of the largest payload that the web UI edits. Form encoding
+	// can make it six times as large, and package http accepts forms of up to 10 MB.
+	maxFormPayloadBytes = change.Mebibyte
+
+	// In these two formats, %s is the CLI's command.
+	noCorrectionsFormat = `Use "%s" instead. ` +
+		"To allow corrections here, wrap the web UI in operator.WithCorrections, " +
+		"and don't use operator.WithoutPayloads."
+
+	formTooLargeFormat = "The form was too large or didn't arrive completely. " +
+		`Go back and copy your text into a file, then submit it with "%s".`
+)
+
+// serveCorrection serves the payload editor. Saving takes two submissions: the first shows a diff,
+// and the second confirms exactly that diff. After an error, the form keeps what the user has
+// typed.
+func (ui *webUI) serveCorrection(r *http.Request, visitor visitor, prepared *change.Change) view {
+	form, err := newCorrectionForm(prepared.Correction)
+	if err != nil {
+		return errorView(err)
+	}
+
+	v := confirmationView(http.StatusOK, prepared)
+	v.CorrectionForm = form
+
+	if r.Method != http.MethodPost {
+		form.setText(form.initialText())
+		return v
+	}
+
+	// The edited payload arrives in the same form field as a call's answer. Browsers submit every
+	// line break as CRLF.
+	form.setText(strings.ReplaceAll(prepared.Answer, "\r\n", "\n"))
+
+	if r.PostFormValue(fieldSeen) != prepared.Version() {
+		return withFormError(v, change.ErrStale)
+	}
+	if err := form.Validate(maxFormPayloadBytes); err != nil {
+		return withFormError(v, err)
+	}
+
+	hasSeenDiff := r.PostFormValue(fieldPreview) == form.PreviewToken()
+	if !hasSeenDiff {
+		return v
+	}
+
+	err = prepared.Execute(r.Context(), ui.writer, change.Confirmation{User: visitor.name, SeenVersion: prepared.Version()})
+	ui.writer.Log(r.Context(), visitor.name, prepared.Request, err, prepared.LogDetails()...)
+	if err != nil {
+		return withFormError(v, err)
+	}
+	return redirectToResult(prepared)
+}
+
+// withFormError shows err as a sentence above the form.
+func withFormError(v view, err error) view {
+	text := display.Line(err.Error())
+
+	v.Notice = strings.ToUpper(text[:1]) + text[1:] + "."
+	v.statusCode = http.StatusUnprocessableEntity
+	return v
+}
+
+// correctionForm edits a correction in a text area. Compact JSON is indented for editing, and
+// compacted again for saving.
+type correctionForm struct {
+	// correction is shared with the prepared change, which therefore saves what the form sets.
+	*change.Correction
+
+	// Text is the content of the text area.
+	Text string
+}
+
+// newCorrectionForm refuses payloads that wouldn't survive a round trip through a browser, which
+// alters binary data and normalizes line breaks. In JSON, the kind of line break doesn't matter.
+func newCorrectionForm(c *change.Correction) (*correctionForm, error) {
+	hasSignificantCR := bytes.ContainsRune(c.Before, '\r') && !json.Valid(c.Before)
+	isPlainText := backend.IsStorable(string(c.Before)) && !hasSignificantCR
+
+	if !isPlainText || len(c.Before) > maxFormPayloadBytes {
+		return nil, fmt.Errorf("%w: the web UI can only edit plain-text payloads of up to %d MiB; "+
+			`use "%s" instead`, change.ErrRefused, maxFormPayloadBytes/change.Mebibyte, cmdline.Format(c.Args...))
+	}
+	return &correctionForm{Correction: c}, nil
+}
+
+// PreviewToken identifies the diff that the form shows. It's empty if the correction can't be
+// saved.
+func (f *correctionForm) PreviewToken() string {
+	if err := f.Validate(maxFormPayloadBytes); err != nil {
+		return ""
+	}
+	return f.Digest()
+}
+
+func (f *correctionForm) initialText() string {
+	if isCompactJSON(f.Before) {
+		return strings.Join(display.PayloadLines(f.Before), "\n")
+	}
+	return string(f.Before)
+}
+
+// setText fills the text area, and derives the correction's new payload from it.
+func (f *correctionForm) setText(text string) {
+	f.Text = text
+
+	payload := []byte(text)
+	if isCompactJSON(f.Before) {
+		payload = display.Compact(payload)
+	}
+	f.SetEdited(payload)
+}
+
+func isCompactJSON(payload []byte) bool {
+	return json.Valid(payload) && bytes.Equal(display.Compact(payload), payload)
+}

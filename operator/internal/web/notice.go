@@ -1,0 +1,188 @@
+package web
+
+import (
+	"context"
+	"net/url"
+	"slices"
+	"strconv"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
+	"github.com/watermill-idempotency/idempotency/operator/internal/change"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/operator/internal/report"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// The web UI has no sessions, so the outcome of a change travels in the URL that the browser is
+// redirected to. [resultQuery] writes these parameters, and [readNotice] reads them.
+const (
+	paramDone       = "done"       // The name of the action.
+	paramUnverified = "unverified" // Present if the IDs may be mistyped.
+	paramEvents     = "events"     // The number of events that a bulk action changed.
+	paramSubscriber = "subscriber" // The subscriber ID of a retried event.
+	paramAttempts   = "attempts"   // How often that event had failed before the retry.
+	paramSince      = "since"      // The database's time just before a bulk retry.
+)
+
+// resultQuery returns the query of the page to show after a change.
+func resultQuery(done *change.Change) url.Values {
+	// An overflow entry isn't an event, so it has no page and the usual notice doesn't fit.
+	if done.Failure != nil && done.Failure.IsOverflow() {
+		return nil
+	}
+
+	query := targetPageQuery(done)
+	query.Set(paramDone, done.ActionName)
+	if done.MayBeMistyped {
+		query.Set(paramUnverified, "1")
+	}
+	if done.IsBulk() {
+		query.Set(paramEvents, strconv.FormatInt(done.Execution.Events, 10))
+	}
+
+	switch {
+	case done.StartedSingleRetry():
+		query.Set(paramOwner, done.Parked.Name)
+		query.Set(paramParked, done.ID)
+		query.Set(paramSubscriber, done.Parked.SubscriberID)
+		query.Set(paramAttempts, strconv.Itoa(done.Parked.Attempts))
+	case done.StartedBulkRetry():
+		query.Set(paramOwner, done.Owner)
+		query.Set(paramSince, strconv.FormatInt(done.Execution.RetryStartMicros, 10))
+	}
+	return query
+}
+
+// targetPageQuery selects the page on which the effect of a change is visible.
+func targetPageQuery(done *change.Change) url.Values {
+	switch {
+	case done.IsBulk(), done.OutboxMessage != nil, done.IsHandler:
+		// The overview shows whether the handler or the outbox is making progress.
+		return url.Values{}
+	case done.Call != nil:
+		return url.Values{paramEvent: {done.Call.String()}}
+	case done.Parked == nil:
+		return url.Values{paramEvent: {done.ID}}
+	case done.Parked.EventID == "":
+		return url.Values{paramParked: {done.ID}}
+	default:
+		return url.Values{paramEvent: {done.Parked.EventID}}
+	}
+}
+
+// notice is the message at the top of the page that follows a change.
+type notice struct {
+	text string
+
+	// isRetryPending is true if the notice is about a retry that should finish soon.
+	isRetryPending bool
+}
+
+// readNotice returns the zero value unless the query comes from [resultQuery].
+func readNotice(ctx context.Context, store backend.Reader, query url.Values) notice {
+	if retry := readRetryNotice(ctx, store, query); retry.text != "" {
+		return retry
+	}
+
+	// A missing or unknown name gives the zero action, whose notice is empty.
+	act := change.Actions[query.Get(paramDone)]
+	if act.Undo != nil && query.Has(paramUnverified) {
+		hint := " If you made a typo, undo it by choosing " + act.Undo.Button + " on the mistyped entry, " +
+			"not the real one."
+		return notice{text: act.Undo.Notice + hint}
+	}
+	return notice{text: act.SuccessNotice(backend.ParseNumber(query.Get(paramEvents)))}
+}
+
+// readRetryNotice reports the progress of a retry, which a running instance performs in the
+// background. It returns the zero value if the query isn't about a retry.
+func readRetryNotice(ctx context.Context, store backend.Reader, query url.Values) notice {
+	ctx, cancel := context.WithTimeout(ctx, report.SectionTimeout)
+	defer cancel()
+
+	// The rest of the page reads the same tables, and reports any errors.
+	progress, _ := backend.QueryParking(store, func(table backend.ParkingTable) (notice, error) {
+		switch {
+		case query.Has(paramAttempts):
+			return readSingleRetry(ctx, store, table, query)
+		case query.Has(paramSince):
+			return readBulkRetry(ctx, store, table, query)
+		default:
+			return notice{}, nil
+		}
+	})
+	if !progress.isRetryPending || !query.Has(paramOwner) {
+		return progress
+	}
+
+	if change.AreRetriesPaused(ctx, store, query.Get(paramOwner)) {
+		return notice{text: progress.text + " " + report.RetryPausedText}
+	}
+	return progress
+}
+
+// readSingleRetry reports the progress of one event's retry.
+func readSingleRetry(ctx context.Context, store backend.Reader, table backend.ParkingTable, query url.Values) (notice, error) {
+	event, err := report.FindParked(ctx, table, backend.ParseNumber(query.Get(paramParked)))
+	if err != nil {
+		return notice{}, err
+	}
+
+	if event != nil {
+		hasFailedAgain := int64(event.Attempts) > backend.ParseNumber(query.Get(paramAttempts))
+		if hasFailedAgain {
+			return notice{text: "The retry failed: " + display.Summary(event.Error)}, nil
+		}
+		return notice{text: "A retry was requested and hasn't finished yet.", isRetryPending: true}, nil
+	}
+
+	// The event has left the parking table, but only its claim proves that it was processed. If the
+	// claim can't be read, "no longer parked" is still true, so the error is ignored.
+	key := idempotency.Key{SubscriberID: query.Get(paramSubscriber), EventID: query.Get(paramEvent)}
+	record, _ := store.Lookup(ctx, key)
+	if record == nil || parking.IsDiscarded(record) {
+		return notice{text: "The event is no longer parked."}, nil
+	}
+
+	changes := report.NewFinder(store, report.FirstPageNumber, report.NoPayload).ReadChanges(ctx, key.EventID, key.EventID)
+	if failure := report.FinalFailureOf(record, changes); failure != nil {
+		const text = "The retry failed permanently, so the event's OnFinalFailure callback ran: "
+		return notice{text: text + display.Summary(failure.Position)}, nil
+	}
+	return notice{text: "The retry succeeded, and the event has been processed."}, nil
+}
+
+// readBulkRetry counts all of the handler's events, even if only one group was retried, because an
+// event that fails again may move to another group.
+func readBulkRetry(ctx context.Context, store backend.Reader, table backend.ParkingTable, query url.Values) (notice, error) {
+	progress, err := table.Progress(ctx, query.Get(paramOwner), backend.ParseNumber(query.Get(paramSince)))
+	if err != nil {
+		return notice{}, err
+	}
+
+	text := "The retry of " + display.Plural(backend.ParseNumber(query.Get(paramEvents)), "event")
+	switch {
+	case progress.Due > 0:
+		text += " is in progress: " + display.Count(progress.Due) + " to go, " +
+			display.Count(progress.Failed) + " failed."
+	case progress.Failed > 0:
+		text += " has finished. Since it started, " + display.Plural(progress.Failed, "parked event") +
+			" failed in this handler."
+	case endsWithFinalFailure(ctx, store, query.Get(paramOwner)):
+		text += " has finished. At least one event has failed permanently since it started; " +
+			"see the handler's audit log."
+	default:
+		text += " has finished with no failures."
+	}
+	return notice{text: text, isRetryPending: progress.Due > 0}, nil
+}
+
+// endsWithFinalFailure reports whether an OnFinalFailure callback has run since the latest change
+// to a handler's events, such as a retry. Its event has left the parking table as if it had
+// succeeded.
+func endsWithFinalFailure(ctx context.Context, store backend.Reader, subscriberID string) bool {
+	// The audit log is best effort, so the notice does without it after an error.
+	latest, _ := report.ListChanges(ctx, store, subscriberID, 1)
+	return slices.ContainsFunc(latest, report.IsFinalFailure)
+}

@@ -1,0 +1,177 @@
+// Package web is the web UI behind operator.Handler. It checks what a visitor may do, renders what
+// package report reads, and asks for confirmation before package change writes.
+package web
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+	"sync/atomic"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
+	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
+	"github.com/watermill-idempotency/idempotency/operator/internal/change"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/operator/internal/report"
+)
+
+// These query parameters select a page. The templates use them in their links and forms.
+const (
+	paramAction  = "do"
+	paramOwner   = "of"
+	paramID      = "id"
+	paramEvent   = "event"
+	paramParked  = "parked"
+	paramOutbox  = "outbox"
+	paramNumber  = "number"
+	paramChanges = "changes"
+	paramGroup   = "group"
+	paramPage    = "page"
+)
+
+// webUI serves every page of the web UI. It routes by query parameters alone, which is what lets
+// users mount it at any path.
+type webUI struct {
+	store     backend.Reader
+	writer    change.Writer
+	authorise func(r *http.Request) (user string, ok bool)
+	origins   *http.CrossOriginProtection
+
+	// cachedDatabaseName lets pages keep showing the database's name during an outage.
+	cachedDatabaseName atomic.Pointer[string]
+}
+
+// New returns the web UI, as operator.Handler describes it. authorise may be nil.
+func New(store backend.Reader, writer change.Writer, authorise func(r *http.Request) (user string, ok bool)) http.Handler {
+	return &webUI{store: store, writer: writer, authorise: authorise, origins: http.NewCrossOriginProtection()}
+}
+
+// ServeHTTP implements [http.Handler].
+func (ui *webUI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	visitor := ui.identify(r)
+
+	v := ui.route(r, visitor)
+	if v.redirectTo != "" {
+		w.Header().Set("Location", v.redirectTo)
+		w.WriteHeader(v.statusCode)
+		return
+	}
+
+	v.permissions = visitor.permissions
+	v.Database = ui.databaseName(r.Context())
+	render(w, v)
+}
+
+// route checks that the visitor may make the request, and handles it.
+func (ui *webUI) route(r *http.Request, visitor visitor) view {
+	if !ui.isSameOrigin(r) {
+		return messageView(http.StatusForbidden, "Nothing was changed.", otherOriginText)
+	}
+
+	actionName := r.URL.Query().Get(paramAction)
+	if actionName == "" {
+		return ui.serveReadOnly(r, visitor)
+	}
+
+	if _, isAction := change.Actions[actionName]; !isAction {
+		return messageView(http.StatusNotFound, "Page not found.", "")
+	}
+	if !visitor.MayChange {
+		return messageView(http.StatusForbidden, "You don't have permission to make changes.", "")
+	}
+
+	if actionName == change.CorrectName {
+		query := r.URL.Query()
+		command := cmdline.Format(change.CorrectName, query.Get(paramOwner), query.Get(paramID), change.FilePlaceholder)
+
+		if !visitor.MayCorrect {
+			return messageView(http.StatusForbidden, "Correcting events is turned off in this web UI.",
+				fmt.Sprintf(noCorrectionsFormat, command))
+		}
+		// A payload can exceed the size limit for forms, and PostFormValue would hide that error.
+		if err := r.ParseForm(); err != nil {
+			return messageView(http.StatusRequestEntityTooLarge, "Nothing was changed.",
+				fmt.Sprintf(formTooLargeFormat, command))
+		}
+	}
+	return ui.serveChange(r, visitor)
+}
+
+// serveReadOnly returns the lookup that the query asks for, or else the overview.
+func (ui *webUI) serveReadOnly(r *http.Request, visitor visitor) view {
+	ctx := r.Context()
+	query := r.URL.Query()
+
+	// A retry's progress is read first, so that the rest of the page is never older than the notice
+	// about it.
+	notice := readNotice(ctx, ui.store, query)
+
+	v := newView(http.StatusOK)
+	v.Notice = notice.text
+	v.isRetryPending = notice.isRetryPending
+	v.query = query
+
+	if result := ui.runLookup(ctx, query, visitor); result != nil {
+		v.Title = report.EventName(result.Text)
+		v.Search = query.Get(paramEvent)
+		v.Found = result
+
+		// The template renders all lists from Status, including those of a lookup.
+		v.Status = &report.Status{Lists: result.Lists}
+		return v
+	}
+
+	v.Status = report.ReadStatus(ctx, ui.store, pageNumber(query))
+	v.Refreshes = v.Notice == "" && r.Method == http.MethodGet
+	return v
+}
+
+// runLookup returns nil if the query doesn't ask for a lookup.
+func (ui *webUI) runLookup(ctx context.Context, query url.Values, visitor visitor) *report.Result {
+	payloadBytes := display.MaxPayload
+	if visitor.HidesPayloads {
+		payloadBytes = report.NoPayload
+	}
+	f := report.NewFinder(ui.store, pageNumber(query), payloadBytes)
+
+	switch {
+	case query.Has(paramEvent):
+		return f.Search(ctx, query.Get(paramEvent))
+	case query.Has(paramParked):
+		return f.LookupParked(ctx, query.Get(paramParked))
+	case query.Has(paramOutbox):
+		return f.LookupOutboxMessage(ctx, query.Get(paramOutbox), query.Get(paramNumber))
+	case query.Has(paramChanges):
+		return f.LookupHandler(ctx, query.Get(paramChanges))
+	case query.Has(paramGroup):
+		return f.LookupGroup(ctx, query.Get(paramOwner), query.Get(paramGroup))
+	default:
+		return nil
+	}
+}
+
+// pageNumber returns the requested page, clamped to a sensible range. A missing or malformed number
+// means the first page.
+func pageNumber(query url.Values) int {
+	const maxPageNumber = 10_000
+
+	number, _ := strconv.Atoi(query.Get(paramPage))
+	return min(max(number, report.FirstPageNumber), maxPageNumber)
+}
+
+func (ui *webUI) databaseName(ctx context.Context) string {
+	if name := ui.cachedDatabaseName.Load(); name != nil {
+		return *name
+	}
+
+	name, err := report.ReadDatabaseName(ctx, ui.store)
+	if err != nil {
+		// Show the incomplete name for now, and try again on the next request.
+		return name
+	}
+
+	ui.cachedDatabaseName.Store(&name)
+	return name
+}
