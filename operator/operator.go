@@ -72,7 +72,7 @@ func Handler(store Store, authorise Authorise) http.Handler {
 // ordering keys, operation keys and errors remain visible.
 func WithoutPayloads(page http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		ctx := context.WithValue(r.Context(), web.WithoutPayloadsKey{}, true)
+		ctx := context.WithValue(r.Context(), web.WithoutPayloads, true)
 		page.ServeHTTP(w, r.WithContext(ctx))
 	})
 }
@@ -95,7 +95,7 @@ func WithoutPayloads(page http.Handler) http.Handler {
 // ID again until the handler commits.
 func WithCorrections(page http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		ctx := context.WithValue(r.Context(), web.WithCorrectionsKey{}, true)
+		ctx := context.WithValue(r.Context(), web.WithCorrections, true)
 		page.ServeHTTP(w, r.WithContext(ctx))
 	})
 }

@@ -64,14 +64,6 @@ func WithParking(store Reader, do func(table ParkingTable) error) error {
 	return IgnoreUnsupported(do(table))
 }
 
-// IgnoreUnsupported returns nil for an error that only says that parking isn't available.
-func IgnoreUnsupported(err error) error {
-	if errors.Is(err, errors.ErrUnsupported) {
-		return nil
-	}
-	return err
-}
-
 // IsParkingForbidden reports whether err means that there may be parked events that the role can't
 // see. Such errors also match [errors.ErrUnsupported].
 func IsParkingForbidden(err error) bool {

@@ -43,6 +43,15 @@ func QueryWithTimeout[T any](
 	return value, err
 }
 
+// IgnoreUnsupported returns nil for an error that only says that an optional table isn't
+// available.
+func IgnoreUnsupported(err error) error {
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	return err
+}
+
 // IsStorable reports whether a database accepts text as a string. Other text can't match anything,
 // and querying for it would return an error rather than an empty result.
 func IsStorable(text string) bool {

@@ -127,6 +127,7 @@ const (
 	callArgs          = "a call's name and operation key"
 )
 
+// NeedsID reports whether a request for the action has an ID as well as an owner.
 func (a Action) NeedsID() bool {
 	return a.kind != kindAllParked && a.kind != kindHandler
 }

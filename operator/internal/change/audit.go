@@ -152,6 +152,7 @@ func (w Writer) Log(ctx context.Context, user string, req Request, err error, de
 	loggerOf(w.store).Log(ctx, level, "idempotency: operator made a change", args...)
 }
 
+// LogDetails returns the key-value pairs that describe the change to [Writer.Log].
 func (c *Change) LogDetails() []any {
 	var args []any
 	if c.NeedsAnswer {
@@ -169,7 +170,8 @@ func (c *Change) LogDetails() []any {
 	return args
 }
 
-// LoggedStore attaches a logger to a store, because [operator.Handler] and [operator.Run] take no options.
+// LoggedStore attaches a logger to a store, because operator.Handler and operator.Run take no
+// options.
 type LoggedStore struct {
 	Store
 	Logger watermill.LoggerAdapter
@@ -180,7 +182,7 @@ func (s *LoggedStore) Unwrap() idempotency.Operator {
 	return s.Store
 }
 
-// loggerOf returns the logger that was passed to [operator.WithLogger], or the default logger.
+// loggerOf returns the logger that was passed to operator.WithLogger, or the default logger.
 func loggerOf(store Store) *slog.Logger {
 	if logged, ok := stores.Find[*LoggedStore](store); ok {
 		return logs.To(logged.Logger)

@@ -35,14 +35,17 @@ var (
 	// ErrStale means that the target has changed since the user looked at it.
 	ErrStale = parked.ErrChanged
 
+	// ErrNothingToChange means that the target doesn't exist.
 	ErrNothingToChange = fmt.Errorf("%w: that item wasn't found; someone else may have already dealt with it",
 		ErrRefused)
 
 	errCannotClaim = fmt.Errorf("%w: this store can't write claims; "+
 		"if it wraps another store, give it an Unwrap method", ErrRefused)
+)
 
-	// The CLI and the web UI match these two with [errors.Is], to show the form again or to hide
-	// the stored answer. Each begins a sentence that [Change.checkConfirmation] completes.
+// The CLI and the web UI match these two with [errors.Is], to show the form again or to hide the
+// stored answer. Each begins a sentence that [Change.checkConfirmation] completes.
+var (
 	ErrBadAnswer       = fmt.Errorf("%w, because the response", ErrRefused)
 	ErrAlreadyAnswered = fmt.Errorf("%w: the call already has", ErrRefused)
 )
@@ -53,8 +56,8 @@ type Store interface {
 	DeleteProduced(ctx context.Context, keys []idempotency.Key) error
 }
 
-// Writer holds the store that changes are made to. Only this package can get at it, so a front end
-// can write only by executing a change that it has prepared.
+// Writer holds the store that changes are made to. Only this package can get at the store, so a
+// front end can write only by executing a change that it has prepared.
 type Writer struct {
 	store Store
 }
@@ -98,7 +101,7 @@ type Change struct {
 	Request
 	Target
 
-	// action is a copy, so its prepare function can adapt the wording to the target.
+	// Action is a copy, so its prepare function can adapt the wording to the target.
 	Action
 
 	// Caution is an optional warning to show before the user confirms.

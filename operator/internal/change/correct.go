@@ -107,6 +107,7 @@ func applyCorrect(ctx context.Context, store Store, c *Change) (bool, error) {
 }
 
 const (
+	// Mebibyte is the unit in which errors state a payload's limit.
 	Mebibyte = 1 << 20
 
 	// MaxCorrectionBytes is the size of the largest payload that can be corrected.

@@ -88,7 +88,7 @@ func prepareDiscardKey(ctx context.Context, store backend.Reader, c *Change) err
 	c.Consequence += cannotUndoText(cmdline.Format("export", c.Parked.Name))
 
 	return backend.WithParking(store, func(table backend.ParkingTable) error {
-		// withParking ignores the error if the role loses access to the table. The change then goes
+		// WithParking ignores the error if the role loses access to the table. The change then goes
 		// ahead with the events read so far, so the queue is stored even after an error.
 		queue, err := ReadKeyQueue(ctx, table, c.Parked)
 		c.KeyQueue = queue

@@ -26,26 +26,11 @@ var errNoTables = fmt.Errorf("%w: this store doesn't give access to the library'
 // ClaimRange is the set of claims that forget --since works on: those of the events that one
 // handler has processed since a given time, in all shards.
 type ClaimRange struct {
-	writer       Writer
-	databases    []stores.Database
 	SubscriberID string
 	Since        time.Time
-}
 
-type ClaimCounts struct {
-	Deletable int64
-
-	// Kept counts the claims that have to stay because their returned messages aren't published
-	// yet.
-	Kept int64
-}
-
-type ForgetResult struct {
-	// Deleted is valid even after an error.
-	Deleted int64
-
-	// Kept has the same meaning as in [ClaimCounts].
-	Kept int64
+	writer    Writer
+	databases []stores.Database
 }
 
 // PrepareForgetSince returns the claims that a handler has made since a time.
@@ -62,25 +47,24 @@ func PrepareForgetSince(ctx context.Context, w Writer, subscriberID string, sinc
 }
 
 // Execute deletes the claims and logs the outcome. typedSince is the time as the user entered it.
-func (r *ClaimRange) Execute(ctx context.Context, user, typedSince string) (ForgetResult, error) {
-	result, err := r.forget(withAuthor(ctx, r.writer.store, user, forgetSinceName))
+// deleted is valid even after an error, and kept has the same meaning as for [ClaimRange.Count].
+func (r *ClaimRange) Execute(ctx context.Context, user, typedSince string) (deleted, kept int64, err error) {
+	deleted, kept, err = r.forget(withAuthor(ctx, r.writer.store, user, forgetSinceName))
 
 	req := Request{ActionName: forgetSinceName, Owner: r.SubscriberID, ID: typedSince}
 	r.writer.Log(ctx, user, req, err)
-	return result, err
+	return deleted, kept, err
 }
 
 // forget deletes the claims. ctx must come from [withAuthor].
-func (r *ClaimRange) forget(ctx context.Context) (ForgetResult, error) {
-	var result ForgetResult
-
+func (r *ClaimRange) forget(ctx context.Context) (deleted, kept int64, err error) {
 	// The check before the prompt isn't enough. The user may have taken a long time to confirm, and
 	// that check relied on the local clock.
 	if _, err := r.writer.WaitUntilStopped(ctx, r.SubscriberID); err != nil {
-		return result, err
+		return 0, 0, err
 	}
 	if _, err := r.CheckSafeToForget(ctx); err != nil {
-		return result, err
+		return 0, 0, err
 	}
 
 	// The audit record is saved first, so that it exists even if the deletion is interrupted.
@@ -90,23 +74,18 @@ func (r *ClaimRange) forget(ctx context.Context) (ForgetResult, error) {
 	})
 
 	for _, db := range r.databases {
-		deleted, err := db.Queries.ForgetSince(ctx, r.SubscriberID, r.Since)
-		result.Deleted += deleted
+		count, err := db.Queries.ForgetSince(ctx, r.SubscriberID, r.Since)
+		deleted += count
 		if err != nil {
-			return result, err
+			return deleted, 0, err
 		}
 	}
 
-	remaining, err := r.Count(ctx)
-	if err != nil {
-		return result, err
+	remaining, kept, err := r.Count(ctx)
+	if remaining > 0 {
+		err = errors.New("some claims weren't deleted, because they were locked or had only just been created")
 	}
-	result.Kept = remaining.Kept
-
-	if remaining.Deletable > 0 {
-		return result, errors.New("some claims weren't deleted, because they were locked or had only just been created")
-	}
-	return result, nil
+	return deleted, kept, err
 }
 
 // CheckSafeToForget returns the handler's pause, or refuses if any event could overtake the older
@@ -154,18 +133,19 @@ func (r *ClaimRange) checkNothingParked(ctx context.Context, store backend.Reade
 	})
 }
 
-func (r *ClaimRange) Count(ctx context.Context) (ClaimCounts, error) {
-	var counts ClaimCounts
+// Count returns how many claims can be deleted, and how many have to stay because their returned
+// messages aren't published yet.
+func (r *ClaimRange) Count(ctx context.Context) (deletable, kept int64, err error) {
 	for _, db := range r.databases {
 		processed, unpublished, err := db.Queries.CountSince(ctx, r.SubscriberID, r.Since)
 		if err != nil {
-			return ClaimCounts{}, err
+			return 0, 0, err
 		}
 
-		counts.Deletable += processed - unpublished
-		counts.Kept += unpublished
+		deletable += processed - unpublished
+		kept += unpublished
 	}
-	return counts, nil
+	return deletable, kept, nil
 }
 
 // FailedClaims is the set of claims that forget --since --final-failures works on. Unlike a

@@ -98,17 +98,14 @@ type TopicDiscard struct {
 	// SavePath is empty if the messages aren't saved.
 	SavePath string
 
-	// These are set by [TopicDiscard.Prepare].
+	// The other fields are set by [TopicDiscard.Prepare]. These three repeat those of selection,
+	// which has to stay hidden because it can discard the messages.
+	Waiting, Delayed int64
+	HasDelayedTable  bool
+
 	writer    Writer
 	db        stores.Database
 	selection *outboxes.Selection
-}
-
-// TopicCounts has the counts of an [outboxes.Selection], without the means to discard it.
-type TopicCounts struct {
-	Waiting, Delayed int64
-	HasDelayedTable  bool
-	Discarded, Newer int64
 }
 
 // Prepare passes each of the topic's messages to visit, and fails if there are none.
@@ -136,6 +133,9 @@ func (d *TopicDiscard) Prepare(ctx context.Context, w Writer, visit func(*report
 				ErrRefused, d.Topic)
 		}
 
+		d.Waiting = selection.Waiting
+		d.Delayed = selection.Delayed
+		d.HasDelayedTable = selection.HasDelayedTable
 		d.writer = w
 		d.db = db
 		d.selection = selection
@@ -154,9 +154,10 @@ func (d *TopicDiscard) Prepare(ctx context.Context, w Writer, visit func(*report
 		ErrRefused, d.Outbox)
 }
 
-// Execute deletes the messages that were selected, and logs the outcome.
-func (d *TopicDiscard) Execute(ctx context.Context, user string) error {
-	err := d.selection.Discard(ctx, outboxes.Recorder{
+// Execute deletes the messages that were selected, and logs the outcome. discarded is valid even
+// after an error, and newer counts the topic's messages that arrived too late to be selected.
+func (d *TopicDiscard) Execute(ctx context.Context, user string) (discarded, newer int64, err error) {
+	err = d.selection.Discard(ctx, outboxes.Recorder{
 		Table:    d.db.Audit,
 		Author:   audit.AuthorFromContext(withAuthor(ctx, d.writer.store, user, DiscardOutboxName)),
 		Describe: func(msg outboxes.Message) audit.Subject { return outboxSubject(d.withTable(msg)) },
@@ -164,19 +165,7 @@ func (d *TopicDiscard) Execute(ctx context.Context, user string) error {
 
 	req := Request{ActionName: DiscardOutboxName, Owner: d.Outbox}
 	d.writer.Log(ctx, user, req, err, "topic", d.Topic, "messages", d.selection.Discarded)
-	return err
-}
-
-// Counts says how many messages were selected, and what has become of them.
-func (d *TopicDiscard) Counts() TopicCounts {
-	s := d.selection
-	return TopicCounts{
-		Waiting:         s.Waiting,
-		Delayed:         s.Delayed,
-		HasDelayedTable: s.HasDelayedTable,
-		Discarded:       s.Discarded,
-		Newer:           s.Newer,
-	}
+	return d.selection.Discarded, d.selection.Newer, err
 }
 
 // withTable adds the name of the table that a message's number refers to.

@@ -124,7 +124,8 @@ func findParkedNumber(ctx context.Context, table backend.ParkingTable, owner, id
 func numberedChoices(events []report.ParkedEvent) string {
 	var list strings.Builder
 	for _, e := range report.FirstPage(events) {
-		fmt.Fprintf(&list, "\n  %s  %s, %s: %s", e.NumberArg(), report.EventName(e.EventID), e.Label(), display.Summary(e.Error))
+		fmt.Fprintf(&list, "\n  %s  %s, %s: %s",
+			e.NumberArg(), report.EventName(e.EventID), e.Label(), display.Summary(e.Error))
 	}
 	return list.String()
 }

@@ -145,7 +145,9 @@ func listParkedUnder(ctx context.Context, store backend.Reader, key idempotency.
 	if err != nil {
 		return nil, err
 	}
-	return report.ListParked(ctx, table, parking.Query{SubscriberID: key.SubscriberID, EventID: key.EventID, Limit: report.MaxParked})
+
+	query := parking.Query{SubscriberID: key.SubscriberID, EventID: key.EventID, Limit: report.MaxParked}
+	return report.ListParked(ctx, table, query)
 }
 
 // applySkip keeps trying until ctx expires, because the server or the pool may give up on a lock

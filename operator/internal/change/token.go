@@ -14,10 +14,11 @@ import (
 
 // checkToken returns an error unless token was issued for the change's group or ordering key.
 //
-// A token limits a bulk change to the events that the user saw. It comes from a [report.ParkedGroup], a
-// [report.FailureGroup] or a [KeyQueue], and has the form "name.cutoff.group". The outer parts identify
-// the set of events, and the cutoff excludes those that joined it later. An outdated token is
-// therefore accepted, because the action leaves the newer events alone.
+// A token limits a bulk change to the events that the user saw. It comes from a
+// [report.ParkedGroup], a [report.FailureGroup] or a [KeyQueue], and has the form
+// "name.cutoff.group". The outer parts identify the set of events, and the cutoff excludes those
+// that joined it later. An outdated token is therefore accepted, because the action leaves the
+// newer events alone.
 func (c *Change) checkToken(token string) error {
 	if token == "" {
 		return ErrStale
@@ -110,6 +111,7 @@ func ReadKeyQueue(ctx context.Context, table backend.ParkingTable, first *report
 	}
 }
 
+// CountBehind counts the events other than the first.
 func (q *KeyQueue) CountBehind() int64 {
 	return int64(len(q.ids) - 1)
 }

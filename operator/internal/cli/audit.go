@@ -17,7 +17,7 @@ import (
 
 // runChanges prints a handler's audit log. Without --since, it prints every record, because
 // recovering from a mistaken bulk discard takes the ID of each event.
-func (c *cli) runChanges(ctx context.Context, subscriberID string) error {
+func (c *cli) runChanges(ctx context.Context, subscriberID, _ string) error {
 	since, err := c.flags.optionalSince()
 	if err != nil {
 		return err
@@ -26,7 +26,7 @@ func (c *cli) runChanges(ctx context.Context, subscriberID string) error {
 		return c.runListFinalFailures(ctx, subscriberID, since)
 	}
 
-	records, readErr := backend.QueryWithTimeout(ctx, report.ExportTimeout, func(ctx context.Context) ([]audit.Change, error) {
+	list := func(ctx context.Context) ([]audit.Change, error) {
 		records, err := report.ListChanges(ctx, c.store, subscriberID, report.NoRowLimit)
 
 		// Outbox messages and calls have their records under the empty ID.
@@ -34,7 +34,8 @@ func (c *cli) runChanges(ctx context.Context, subscriberID string) error {
 			return records, err
 		}
 		return nil, report.CheckSubscriberExists(ctx, c.store, subscriberID)
-	})
+	}
+	records, readErr := backend.QueryWithTimeout(ctx, report.ExportTimeout, list)
 	isEmpty := len(records) == 0 && readErr == nil
 	records = report.Filter(records, func(record audit.Change) bool { return !record.ChangedAt.Before(since) })
 

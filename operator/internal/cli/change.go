@@ -50,7 +50,7 @@ func (c *cli) confirmAndExecute(ctx context.Context, typed change.Request, prepa
 		fmt.Fprintln(c.out, prepared.FinalWarning)
 	}
 
-	// checkConfirmation always refuses a malformed answer, so there's no point in asking.
+	// Executing always refuses a malformed answer, so there's no point in asking.
 	if c.flags.yes || prepared.HasMalformedAnswer() {
 		return c.executeAndReport(ctx, prepared, change.Confirmation{SeenVersion: c.unpromptedVersion(prepared)})
 	}
@@ -67,7 +67,8 @@ func (c *cli) confirmAndExecute(ctx context.Context, typed change.Request, prepa
 	}
 
 	// The question included any caution about an unusual answer, so the user has accepted that too.
-	return c.executeAndReport(ctx, current, change.Confirmation{SeenVersion: prepared.Version(), AcceptsUnusualAnswer: true})
+	confirmed := change.Confirmation{SeenVersion: prepared.Version(), AcceptsUnusualAnswer: true}
+	return c.executeAndReport(ctx, current, confirmed)
 }
 
 // unpromptedVersion returns the version to confirm when the user isn't shown the target. Without

@@ -90,7 +90,7 @@ func (c *cli) dispatch(ctx context.Context, command string, args []string) error
 	}
 
 	if read, ok := readCommands[command]; ok && read.accepts(args) {
-		return read.run(ctx, c, argAt(args, 0), argAt(args, 1))
+		return read.run(c, ctx, argAt(args, 0), argAt(args, 1))
 	}
 	return c.dispatchChange(ctx, command, args)
 }
@@ -163,7 +163,8 @@ func idLabels(command string) []string {
 	return readCommands[command].idLabels
 }
 
-// readCommand defines a CLI command that changes nothing. The other commands are the [change.Actions].
+// readCommand defines a CLI command that changes nothing. The other commands are the
+// [change.Actions].
 type readCommand struct {
 	// idLabels names the command's arguments, all of which are IDs.
 	idLabels []string
@@ -176,7 +177,7 @@ type readCommand struct {
 
 	// run executes the command. subject is what to inspect, and item selects a group or message
 	// within it. An argument that wasn't given is empty.
-	run func(ctx context.Context, c *cli, subject, item string) error
+	run func(c *cli, ctx context.Context, subject, item string) error
 }
 
 func (r readCommand) accepts(args []string) bool {
@@ -188,51 +189,35 @@ func (r readCommand) accepts(args []string) bool {
 // readCommands maps each read-only command's name to its definition.
 var readCommands = map[string]readCommand{
 	"status": {
-		run: func(ctx context.Context, c *cli, _, _ string) error {
-			return c.runStatus(ctx)
-		},
+		run: (*cli).runStatus,
 	},
 	"version": {
-		run: func(_ context.Context, c *cli, _, _ string) error {
-			return c.runVersion()
-		},
+		run: (*cli).runVersion,
 	},
 	"event": {
 		idLabels: []string{"ID"},
-		run: func(ctx context.Context, c *cli, id, _ string) error {
-			return c.runEvent(ctx, id)
-		},
+		run:      (*cli).runEvent,
 	},
 	"parked": {
 		idLabels: []string{"ID"},
-		run: func(ctx context.Context, c *cli, id, _ string) error {
-			return c.runParked(ctx, id)
-		},
+		run:      (*cli).runParked,
 	},
 	"changes": {
 		idLabels: []string{"subscriber ID"},
-		run: func(ctx context.Context, c *cli, subscriberID, _ string) error {
-			return c.runChanges(ctx, subscriberID)
-		},
+		run:      (*cli).runChanges,
 	},
 	"export": {
 		idLabels:         []string{"subscriber ID"},
 		alwaysPrintsJSON: true,
-		run: func(ctx context.Context, c *cli, nameOrID, _ string) error {
-			return c.runExport(ctx, nameOrID, anyGroup)
-		},
+		run:              (*cli).runExport,
 	},
 	"group": {
 		idLabels: []string{"subscriber ID", "group"},
-		run: func(ctx context.Context, c *cli, nameOrID, groupID string) error {
-			return c.runGroup(ctx, nameOrID, groupID)
-		},
+		run:      (*cli).runGroup,
 	},
 	"outbox": {
 		idLabels:     []string{"outbox name", "message number"},
 		optionalArgs: 1,
-		run: func(ctx context.Context, c *cli, name, number string) error {
-			return c.runOutbox(ctx, name, number)
-		},
+		run:          (*cli).runOutbox,
 	},
 }

@@ -34,7 +34,8 @@ func (c *cli) runDiscardTopic(ctx context.Context, outboxName string) error {
 	case c.flags.savePath == "":
 		err = d.Prepare(ctx, c.writer, func(*report.OutboxMessage) error { return nil })
 	case c.flags.noPayloads:
-		err = fmt.Errorf("%w; --save writes whole messages, so it can't be combined with --no-payloads", change.ErrRefused)
+		err = fmt.Errorf("%w; --save writes whole messages, so it can't be combined with --no-payloads",
+			change.ErrRefused)
 	default:
 		err = c.selectAndSave(ctx, d)
 	}
@@ -56,7 +57,8 @@ func (c *cli) selectAndSave(ctx context.Context, d *change.TopicDiscard) error {
 		return fmt.Errorf("%w: %w; --save needs the path of a file that doesn't exist yet", change.ErrRefused, err)
 	}
 	if err != nil {
-		return fmt.Errorf("%w: %w; --save needs a path in an existing folder that you can write to", change.ErrRefused, err)
+		return fmt.Errorf("%w: %w; --save needs a path in an existing folder that you can write to",
+			change.ErrRefused, err)
 	}
 
 	buffer := bufio.NewWriter(file)
@@ -103,11 +105,10 @@ func withDelay(msg *report.OutboxMessage) *report.OutboxMessage {
 
 // confirmDiscardTopic shows what would be deleted, and asks for confirmation unless --yes is set.
 func (c *cli) confirmDiscardTopic(ctx context.Context, d *change.TopicDiscard) bool {
-	counts := d.Counts()
 	fmt.Fprintf(c.out, "Messages for the topic %q in %s:\n", d.Topic, display.Line(d.Outbox))
-	c.printField("waiting", display.Plural(counts.Waiting, "message"))
-	if counts.HasDelayedTable {
-		c.printField("delayed", display.Plural(counts.Delayed, "message"))
+	c.printField("waiting", display.Plural(d.Waiting, "message"))
+	if d.HasDelayedTable {
+		c.printField("delayed", display.Plural(d.Delayed, "message"))
 	} else {
 		c.printField("delayed", "none found (the delayed table doesn't exist, or this database user can't see it)")
 	}
@@ -127,10 +128,8 @@ func (c *cli) confirmDiscardTopic(ctx context.Context, d *change.TopicDiscard) b
 }
 
 func (c *cli) executeDiscardTopic(ctx context.Context, d *change.TopicDiscard) error {
-	err := d.Execute(ctx, osUserName())
-
-	counts := d.Counts()
-	fmt.Fprintf(c.out, "Discarded %s.\n", display.Plural(counts.Discarded, "message"))
+	discarded, newer, err := d.Execute(ctx, osUserName())
+	fmt.Fprintf(c.out, "Discarded %s.\n", display.Plural(discarded, "message"))
 
 	if err != nil && c.flags.savePath != "" {
 		return fmt.Errorf("%w; to finish, keep the saved file and run the command again with a different file name",
@@ -140,13 +139,13 @@ func (c *cli) executeDiscardTopic(ctx context.Context, d *change.TopicDiscard) e
 		return fmt.Errorf("%w; to finish, run the command again", err)
 	}
 
-	if gone := counts.Waiting + counts.Delayed - counts.Discarded; gone > 0 {
+	if gone := d.Waiting + d.Delayed - discarded; gone > 0 {
 		fmt.Fprintf(c.out, "Skipped %s that had already been published or removed.\n", display.Plural(gone, "message"))
 	}
-	if counts.Newer > 0 {
+	if newer > 0 {
 		fmt.Fprintf(c.out, "Kept %s that arrived after the command started. "+
 			"To discard everything, stop publishing to the topic and run the command again.\n",
-			display.Plural(counts.Newer, "message"))
+			display.Plural(newer, "message"))
 	}
 	return nil
 }

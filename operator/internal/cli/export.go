@@ -105,9 +105,10 @@ func (e *exporter) writeAllParked(ctx context.Context) error {
 	for {
 		// If a query fails after returning some rows, the next one resumes behind them, so only the
 		// error of an empty page is returned.
-		events, err := backend.QueryWithTimeout(ctx, report.ExportTimeout, func(ctx context.Context) ([]report.ParkedEvent, error) {
+		list := func(ctx context.Context) ([]report.ParkedEvent, error) {
 			return report.ListParked(ctx, table, query)
-		})
+		}
+		events, err := backend.QueryWithTimeout(ctx, report.ExportTimeout, list)
 		if len(events) == 0 {
 			return err
 		}

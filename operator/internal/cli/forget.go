@@ -49,12 +49,12 @@ func (c *cli) runForgetSince(ctx context.Context, subscriberID string) error {
 
 // confirmForget shows what would be deleted, and asks for confirmation unless --yes is set.
 func (c *cli) confirmForget(ctx context.Context, claims *change.ClaimRange) error {
-	counts, err := claims.Count(ctx)
+	deletable, kept, err := claims.Count(ctx)
 	if err != nil {
 		return err
 	}
 
-	total := counts.Deletable + counts.Kept
+	total := deletable + kept
 	fmt.Fprintf(c.out, "%s has processed %s since %s.\n",
 		display.Line(claims.SubscriberID), display.Plural(total, "event"), display.ExactTime(claims.Since))
 	if total == 0 {
@@ -63,8 +63,8 @@ func (c *cli) confirmForget(ctx context.Context, claims *change.ClaimRange) erro
 				"Unless you've already deleted them, check the subscriber ID and the time."+
 				report.SuggestSubscriber(ctx, c.store, claims.SubscriberID))
 	}
-	if counts.Kept > 0 {
-		if err := c.showKeptEvents(ctx, claims, counts.Kept); err != nil {
+	if kept > 0 {
+		if err := c.showKeptEvents(ctx, claims, kept); err != nil {
 			return err
 		}
 	}
@@ -75,7 +75,7 @@ func (c *cli) confirmForget(ctx context.Context, claims *change.ClaimRange) erro
 
 	// The undo has to come first, because the user needs the claims to find the affected rows.
 	fmt.Fprintf(c.out, "Have you undone what it wrote? Then process %s again?\n%s\n",
-		display.Plural(counts.Deletable, "event"), forgetSinceConsequence)
+		display.Plural(deletable, "event"), forgetSinceConsequence)
 	isConfirmed := c.askForYes(ctx)
 	if !isConfirmed {
 		return fmt.Errorf("%w; first undo what the handler wrote for each of these events. %s",
@@ -101,11 +101,11 @@ func (c *cli) showKeptEvents(ctx context.Context, claims *change.ClaimRange, kep
 }
 
 func (c *cli) executeForget(ctx context.Context, claims *change.ClaimRange) error {
-	result, err := claims.Execute(ctx, osUserName(), c.flags.since)
+	deleted, kept, err := claims.Execute(ctx, osUserName(), c.flags.since)
 
 	// The deletion can fail partway through, and the claims deleted until then stay deleted.
-	if err == nil || result.Deleted > 0 {
-		fmt.Fprintf(c.out, deletedClaimsFormat, display.Plural(result.Deleted, "claim"))
+	if err == nil || deleted > 0 {
+		fmt.Fprintf(c.out, deletedClaimsFormat, display.Plural(deleted, "claim"))
 	}
 
 	if errors.Is(err, change.ErrRefused) {
@@ -117,19 +117,20 @@ func (c *cli) executeForget(ctx context.Context, claims *change.ClaimRange) erro
 
 	// The user has undone these events' writes too, but a replay would skip them. A script must not
 	// carry on.
-	if result.Kept > 0 {
+	if kept > 0 {
 		return fmt.Errorf("kept %s for events whose returned messages haven't been published yet. "+
 			"If you've undone the handler's writes for those events, "+
 			`run "%s" with each event ID before you resume the handler. `+
 			"Forgetting an event also deletes its unpublished messages, "+
 			"so only forget events that the broker will redeliver",
-			display.Plural(result.Kept, "claim"), cmdline.Format(change.ForgetName, claims.SubscriberID, "ID"))
+			display.Plural(kept, "claim"), cmdline.Format(change.ForgetName, claims.SubscriberID, "ID"))
 	}
 	return nil
 }
 
 const forgetFinalConsequence = "Their claims will be deleted, so the handler will run again for each event " +
-	"that the broker redelivers, after any newer events. The library hasn't kept their payloads. " + change.UndoCallbackAdvice
+	"that the broker redelivers, after any newer events. The library hasn't kept their payloads. " +
+	change.UndoCallbackAdvice
 
 // runForgetFinalFailures deletes the claims that a handler's final failures have left since the
 // --since time.

@@ -17,7 +17,7 @@ import (
 // is too long for the web UI, so it covers any payload that they could correct.
 const maxJSONPayloadBytes = change.MaxCorrectionBytes
 
-func (c *cli) runEvent(ctx context.Context, text string) error {
+func (c *cli) runEvent(ctx context.Context, text, _ string) error {
 	f := c.newFinder(maxJSONPayloadBytes)
 
 	// A script gets only the event or call that it names.
@@ -27,7 +27,7 @@ func (c *cli) runEvent(ctx context.Context, text string) error {
 	return c.showLookup(f.Search(ctx, text))
 }
 
-func (c *cli) runParked(ctx context.Context, numberOrID string) error {
+func (c *cli) runParked(ctx context.Context, numberOrID, _ string) error {
 	result := c.newFinder(maxJSONPayloadBytes).LookupParked(ctx, numberOrID, idSpellings(numberOrID)...)
 	if err := c.showLookup(result); err != nil {
 		return err
@@ -55,7 +55,8 @@ func (c *cli) showKeyTokens(ctx context.Context, table backend.ParkingTable, eve
 		}
 
 		fmt.Fprintf(c.out, "To delete event number %d and the %s waiting behind it, run: %s\n",
-			event.ID, display.Count(queue.CountBehind()), cmdline.Format(change.DiscardKeyName, event.Name, event.NumberArg()))
+			event.ID, display.Count(queue.CountBehind()),
+			cmdline.Format(change.DiscardKeyName, event.Name, event.NumberArg()))
 		c.printField("token", queue.Token)
 	}
 	return nil

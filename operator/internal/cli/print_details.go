@@ -154,7 +154,7 @@ func (p printer) printGroupErrors(list parked.Errors) {
 	p.printField("", report.OmittedErrors(list))
 }
 
-// printClaim prints a claim. report.FinalFailure may be nil.
+// printClaim prints a claim. finalFailure may be nil.
 func (p printer) printClaim(heading string, record *idempotency.Record, finalFailure *audit.Change) {
 	reason := report.ClaimReason(record, "it")
 	if finalFailure != nil {

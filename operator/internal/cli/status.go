@@ -12,7 +12,7 @@ import (
 
 // runStatus prints the overview. If some sections can't be read, it prints the rest and then
 // returns an error.
-func (c *cli) runStatus(ctx context.Context) error {
+func (c *cli) runStatus(ctx context.Context, _, _ string) error {
 	s := report.ReadStatus(ctx, c.store, report.FirstPageNumber)
 	readErr := missingError(s.Missing)
 

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"runtime"
 	"runtime/debug"
@@ -16,7 +17,7 @@ type versions struct {
 	Go      string
 }
 
-func (c *cli) runVersion() error {
+func (c *cli) runVersion(_ context.Context, _, _ string) error {
 	v := readVersions()
 	if c.flags.json {
 		return c.printJSON(v)

@@ -127,6 +127,7 @@ func conflictAdvice(errorText, remove string) Advice {
 	}
 }
 
+// ParkedConflictAdvice is [conflictAdvice] for a parked event.
 func ParkedConflictAdvice(errorText string) Advice {
 	return conflictAdvice(errorText, "discard the parked event")
 }
@@ -188,6 +189,7 @@ func OmittedErrors(list parked.Errors) string {
 // at once. The tables do show which events are stuck, and only those get a caution.
 
 const (
+	// FinalConsequence says what a final failure does to a parked event.
 	FinalConsequence = "If the handler has an OnFinalFailure callback, that ends the event and deletes its payload."
 
 	retryingFinalRisk = "Manual retries count toward the retry limit, so another failure may be final."

@@ -23,6 +23,7 @@ func newestChangeFirst(a, b audit.Change) int {
 	return b.ChangedAt.Compare(a.ChangedAt)
 }
 
+// IsFinalFailure reports whether an audit record is that of a final failure.
 func IsFinalFailure(record audit.Change) bool {
 	return record.Action == audit.FinalFailure
 }

@@ -26,6 +26,7 @@ type Call struct {
 	Waiting []Failure
 }
 
+// NewCall returns a call without its waiting events.
 func NewCall(record idempotency.CallRecord) Call {
 	return Call{
 		CallRecord: record,

@@ -79,10 +79,13 @@ func ClaimCount(claims int64) string {
 
 // countClaims counts the claims that a handler made in a period, across all shards. The count is
 // exact until it reaches limit. For a custom store, it's 0.
-func countClaims(ctx context.Context, store backend.Reader, subscriberID string, from, to time.Time, limit int) (int, error) {
-	counts, err := backend.Gather(ctx, store, backend.AllShards, func(ctx context.Context, db backend.Database) ([]int, error) {
+func countClaims(
+	ctx context.Context, store backend.Reader, subscriberID string, from, to time.Time, limit int,
+) (int, error) {
+	countInShard := func(ctx context.Context, db backend.Database) ([]int, error) {
 		return db.Queries.CountUpTo(ctx, subscriberID, from, to, limit)
-	})
+	}
+	counts, err := backend.Gather(ctx, store, backend.AllShards, countInShard)
 
 	total := 0
 	for _, count := range counts {

@@ -41,6 +41,7 @@ type Failure struct {
 	callAdvice string
 }
 
+// NewFailure adds the call and the group that follow from the event's error.
 func NewFailure(event idempotency.FailedEvent) Failure {
 	f := Failure{
 		FailedEvent: event,
@@ -101,32 +102,26 @@ func (f Failure) Advice() string {
 	}
 }
 
-type failureLogContents struct {
-	entries []Failure
-
-	// isSupported is false if the store has no failure log, or its tables predate the log.
-	isSupported bool
-}
-
 // readFailureLog returns up to limit failures of one event, or of all events for [AnyEventID]. If a
-// shard is down, the other shards' entries are returned along with the error.
-func readFailureLog(ctx context.Context, store backend.Reader, eventID string, limit int) (failureLogContents, error) {
+// shard is down, the other shards' entries are returned along with the error. The error wraps
+// [errors.ErrUnsupported] if the store has no failure log, or its tables predate the log.
+func readFailureLog(ctx context.Context, store backend.Reader, eventID string, limit int) ([]Failure, error) {
 	events, err := store.Failed(ctx, eventID, limit)
 	if errors.Is(err, errors.ErrUnsupported) {
-		return failureLogContents{}, nil
+		return nil, err
 	}
 
 	entries := make([]Failure, len(events))
 	for i, event := range events {
 		entries[i] = NewFailure(event)
 	}
-	return failureLogContents{entries: entries, isSupported: true}, err
+	return entries, err
 }
 
 // ListFailures is [readFailureLog] for callers that treat an unsupported log as an empty one.
 func ListFailures(ctx context.Context, store backend.Reader, eventID string, limit int) ([]Failure, error) {
-	contents, err := readFailureLog(ctx, store, eventID, limit)
-	return contents.entries, err
+	entries, err := readFailureLog(ctx, store, eventID, limit)
+	return entries, backend.IgnoreUnsupported(err)
 }
 
 // FailureGroup holds one handler's failures that have similar errors, newest first. Its methods
@@ -166,7 +161,9 @@ func ungrouped(failed []Failure) []FailureGroup {
 }
 
 // FindFailureGroup returns the members of a group that are among the newest limit failures, or nil.
-func FindFailureGroup(ctx context.Context, store backend.Reader, subscriberID, groupID string, limit int) (FailureGroup, error) {
+func FindFailureGroup(
+	ctx context.Context, store backend.Reader, subscriberID, groupID string, limit int,
+) (FailureGroup, error) {
 	failed, err := ListFailures(ctx, store, AnyEventID, limit)
 	group := Filter(failed, func(f Failure) bool {
 		return f.SubscriberID == subscriberID && f.Group == groupID

@@ -82,7 +82,9 @@ type finalFailureSummary struct {
 
 // summarizeFinalFailures reads the handlers' recent final failures. After an error, it returns what
 // it has found so far.
-func summarizeFinalFailures(ctx context.Context, store backend.Reader, subscribers []Subscriber) (finalFailureSummary, error) {
+func summarizeFinalFailures(
+	ctx context.Context, store backend.Reader, subscribers []Subscriber,
+) (finalFailureSummary, error) {
 	var summary finalFailureSummary
 	for _, sub := range subscribers {
 		if err := summary.add(ctx, store, sub.SubscriberID); err != nil {

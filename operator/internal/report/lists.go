@@ -10,6 +10,7 @@ import (
 )
 
 const (
+	// FirstPageNumber is where pages start counting.
 	FirstPageNumber = 1
 
 	// PerPage is how many items of each list appear on one page. It must divide [MaxParked] evenly,
@@ -197,6 +198,7 @@ func onPage[T any](items []T, page int) []T {
 	return items[start:end]
 }
 
+// FirstPage returns up to [PerPage] items.
 func FirstPage[T any](items []T) []T {
 	return onPage(items, FirstPageNumber)
 }

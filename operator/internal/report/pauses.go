@@ -75,6 +75,7 @@ func (p PausedHandler) IsBeingIgnored() bool {
 	return p.WasEverIgnored() && time.Since(p.LastProcessed) < ignoredPauseWindow
 }
 
+// HasStopped reports whether every instance appears to have stopped for the pause.
 func (p PausedHandler) HasStopped() bool {
 	return !p.IsBeingIgnored() && time.Since(p.LastActivity()) > limits.PauseIdleTime
 }

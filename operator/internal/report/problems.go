@@ -2,9 +2,11 @@ package report
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
 )
 
 const (
@@ -48,8 +50,11 @@ func (r *sectionReader) readProblems(ctx context.Context, page int) problemSet {
 	)
 	limit := page*PerPage + MaxItems
 
-	failures := readSection(ctx, r, "failed events", func(ctx context.Context) (failureLogContents, error) {
-		return readFailureLog(ctx, r.store, AnyEventID, limit)
+	var hasFailureLog bool
+	failures := readSection(ctx, r, "failed events", func(ctx context.Context) ([]Failure, error) {
+		entries, err := readFailureLog(ctx, r.store, AnyEventID, limit)
+		hasFailureLog = !errors.Is(err, errors.ErrUnsupported)
+		return entries, backend.IgnoreUnsupported(err)
 	})
 	openCalls := readSection(ctx, r, "calls", func(ctx context.Context) ([]idempotency.CallRecord, error) {
 		return r.store.OpenCalls(ctx, anyCallName, uncertainCallMinAge, limit)
@@ -63,14 +68,14 @@ func (r *sectionReader) readProblems(ctx context.Context, page int) problemSet {
 	})
 
 	return problemSet{
-		failed:             Filter(failures.entries, func(f Failure) bool { return !f.IsOverflow() }),
-		uncertainCalls:     withWaitingEvents(uncertainCallsIn(openCalls), failures.entries),
+		failed:             Filter(failures, func(f Failure) bool { return !f.IsOverflow() }),
+		uncertainCalls:     withWaitingEvents(uncertainCallsIn(openCalls), failures),
 		unpublished:        unpublished,
-		dropped:            Filter(failures.entries, Failure.IsOverflow),
+		dropped:            Filter(failures, Failure.IsOverflow),
 		outboxes:           outboxes.readable,
 		hasForbiddenOutbox: outboxes.hasForbidden,
-		hasFailureLog:      failures.isSupported,
-		isTruncated:        len(failures.entries) == limit || len(openCalls) == limit || len(unpublished) == limit,
+		hasFailureLog:      hasFailureLog,
+		isTruncated:        len(failures) == limit || len(openCalls) == limit || len(unpublished) == limit,
 	}
 }
 

@@ -86,6 +86,7 @@ func (m missingSection) String() string {
 	return m.name + ": " + m.err.Error()
 }
 
+// MissingSections lists the sections that couldn't be read.
 type MissingSections []missingSection
 
 // Reasons returns a line for each distinct cause, because one outage fails every section.

@@ -39,6 +39,7 @@ func SuggestSubscriber(ctx context.Context, store backend.Reader, typed string) 
 	return "\n" + SimilarIDsHint(similar)
 }
 
+// SimilarIDsHint asks whether the user meant one of the given subscriber IDs.
 func SimilarIDsHint(similar []string) string {
 	var quoted []string
 	for _, id := range FirstPage(similar) {
@@ -50,7 +51,9 @@ func SimilarIDsHint(similar []string) string {
 
 // SimilarSubscribers returns the IDs of real handlers that equal or resemble the typed ID. It
 // ignores errors, because a pause or a skip needs only the table of claims.
-func SimilarSubscribers(ctx context.Context, store backend.Reader, stats []idempotency.SubscriberStats, typed string) []string {
+func SimilarSubscribers(
+	ctx context.Context, store backend.Reader, stats []idempotency.SubscriberStats, typed string,
+) []string {
 	ctx, cancel := context.WithTimeout(ctx, SectionTimeout)
 	defer cancel()
 

@@ -164,12 +164,13 @@ func ReadDatabaseName(ctx context.Context, store backend.Reader) (string, error)
 	ctx, cancel := context.WithTimeout(ctx, databaseNameTimeout)
 	defer cancel()
 
-	names, err := backend.Gather(ctx, store, backend.AllShards, func(ctx context.Context, db backend.Database) ([]string, error) {
+	readName := func(ctx context.Context, db backend.Database) ([]string, error) {
 		name, err := db.Queries.Name(ctx)
 		if db.Shard != "" {
 			name = db.Shard + ": " + name
 		}
 		return []string{name}, err
-	})
+	}
+	names, err := backend.Gather(ctx, store, backend.AllShards, readName)
 	return display.Truncate(strings.Join(names, "; "), display.MaxSummary), err
 }

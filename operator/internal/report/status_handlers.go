@@ -233,7 +233,9 @@ func (s *Subscriber) readBuckets(ctx context.Context, store backend.Reader) ([]i
 
 // readBucketsFromCustomStore has only the Activity method to work with, which always counts up to
 // the present. It asks for extra buckets to cover the time since end, and then drops them.
-func (s *Subscriber) readBucketsFromCustomStore(ctx context.Context, store backend.Reader, end time.Time) ([]int64, error) {
+func (s *Subscriber) readBucketsFromCustomStore(
+	ctx context.Context, store backend.Reader, end time.Time,
+) ([]int64, error) {
 	count := bucketCount + int(time.Since(end)/bucketWidth)
 
 	buckets, err := store.Activity(ctx, s.SubscriberID, time.Duration(count)*bucketWidth, count)

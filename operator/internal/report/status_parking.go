@@ -48,7 +48,9 @@ func (b parkedBacklog) warning() Advice {
 
 // findBacklogs leaves out the handlers that aren't running, since the overview reports that instead.
 // After an error, it returns what it has found so far.
-func (p parkingSummary) findBacklogs(ctx context.Context, store backend.Reader, pauses []PausedHandler) ([]parkedBacklog, error) {
+func (p parkingSummary) findBacklogs(
+	ctx context.Context, store backend.Reader, pauses []PausedHandler,
+) ([]parkedBacklog, error) {
 	var backlogs []parkedBacklog
 	for _, stats := range p.stats {
 		if !stats.IsServed || containsPause(pauses, stats.Name) {

@@ -9,7 +9,7 @@ import (
 
 // CLIHeadline returns the first line of the status command. Scripts match its wording.
 func (s *Status) CLIHeadline() string {
-	if headline := s.problemHeadline(s.Problems(), thingsNeedYou); headline != "" {
+	if headline := s.problemHeadline(s.Problems(), "thing needs you", "things need you"); headline != "" {
 		return headline
 	}
 	return "Nothing here needs you"
@@ -28,7 +28,7 @@ func (s *Status) PageHeadline() string {
 	if len(quiet) > 0 && !hasOtherProblems && !s.IsIncomplete() {
 		return display.Plural(len(quiet), "handler") + " went quiet"
 	}
-	if headline := s.problemHeadline(problems, problemsNeedAttention); headline != "" {
+	if headline := s.problemHeadline(problems, "problem needs attention", "problems need attention"); headline != "" {
 		return headline
 	}
 
@@ -43,17 +43,22 @@ func (s *Status) PageHeadline() string {
 }
 
 // problemHeadline says how much needs attention. It returns "" if the lists are both complete and
-// empty. describe words the number of problems.
-func (s *Status) problemHeadline(list problemList, describe func(count int) string) string {
+// empty. singular or plural follows the number of problems.
+func (s *Status) problemHeadline(list problemList, singular, plural string) string {
 	problems := list.total()
 	parkedEvents := s.countParked()
 	isIncomplete := s.IsIncomplete()
 
+	described := display.Count(int64(problems)) + " " + plural
+	if problems == 1 {
+		described = "1 " + singular
+	}
+
 	switch {
 	case problems > 0 && isIncomplete:
-		return "At least " + describe(problems)
+		return "At least " + described
 	case problems > 0:
-		return describe(problems)
+		return described
 	case isIncomplete:
 		return "This page is incomplete"
 	case parkedEvents > 0:
@@ -77,20 +82,6 @@ func (s *Status) countParked() int {
 		count += int(stats.Events)
 	}
 	return count
-}
-
-func thingsNeedYou(count int) string {
-	if count == 1 {
-		return "1 thing needs you"
-	}
-	return display.Count(int64(count)) + " things need you"
-}
-
-func problemsNeedAttention(count int) string {
-	if count == 1 {
-		return "1 problem needs attention"
-	}
-	return display.Count(int64(count)) + " problems need attention"
 }
 
 // Quiet returns the handlers that were busy and have gone quiet.

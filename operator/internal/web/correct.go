@@ -60,7 +60,8 @@ func (ui *webUI) serveCorrection(r *http.Request, visitor visitor, prepared *cha
 		return v
 	}
 
-	err = prepared.Execute(r.Context(), ui.writer, change.Confirmation{User: visitor.name, SeenVersion: prepared.Version()})
+	confirmed := change.Confirmation{User: visitor.name, SeenVersion: prepared.Version()}
+	err = prepared.Execute(r.Context(), ui.writer, confirmed)
 	ui.writer.Log(r.Context(), visitor.name, prepared.Request, err, prepared.LogDetails()...)
 	if err != nil {
 		return withFormError(v, err)

@@ -123,7 +123,9 @@ func readRetryNotice(ctx context.Context, store backend.Reader, query url.Values
 }
 
 // readSingleRetry reports the progress of one event's retry.
-func readSingleRetry(ctx context.Context, store backend.Reader, table backend.ParkingTable, query url.Values) (notice, error) {
+func readSingleRetry(
+	ctx context.Context, store backend.Reader, table backend.ParkingTable, query url.Values,
+) (notice, error) {
 	event, err := report.FindParked(ctx, table, backend.ParseNumber(query.Get(paramParked)))
 	if err != nil {
 		return notice{}, err
@@ -145,7 +147,8 @@ func readSingleRetry(ctx context.Context, store backend.Reader, table backend.Pa
 		return notice{text: "The event is no longer parked."}, nil
 	}
 
-	changes := report.NewFinder(store, report.FirstPageNumber, report.NoPayload).ReadChanges(ctx, key.EventID, key.EventID)
+	finder := report.NewFinder(store, report.FirstPageNumber, report.NoPayload)
+	changes := finder.ReadChanges(ctx, key.EventID, key.EventID)
 	if failure := report.FinalFailureOf(record, changes); failure != nil {
 		const text = "The retry failed permanently, so the event's OnFinalFailure callback ran: "
 		return notice{text: text + display.Summary(failure.Position)}, nil
@@ -155,7 +158,9 @@ func readSingleRetry(ctx context.Context, store backend.Reader, table backend.Pa
 
 // readBulkRetry counts all of the handler's events, even if only one group was retried, because an
 // event that fails again may move to another group.
-func readBulkRetry(ctx context.Context, store backend.Reader, table backend.ParkingTable, query url.Values) (notice, error) {
+func readBulkRetry(
+	ctx context.Context, store backend.Reader, table backend.ParkingTable, query url.Values,
+) (notice, error) {
 	progress, err := table.Progress(ctx, query.Get(paramOwner), backend.ParseNumber(query.Get(paramSince)))
 	if err != nil {
 		return notice{}, err

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"strings"
 	"sync/atomic"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
@@ -44,7 +45,9 @@ type webUI struct {
 }
 
 // New returns the web UI, as operator.Handler describes it. authorise may be nil.
-func New(store backend.Reader, writer change.Writer, authorise func(r *http.Request) (user string, ok bool)) http.Handler {
+func New(
+	store backend.Reader, writer change.Writer, authorise func(r *http.Request) (user string, ok bool),
+) http.Handler {
 	return &webUI{store: store, writer: writer, authorise: authorise, origins: http.NewCrossOriginProtection()}
 }
 
@@ -174,4 +177,69 @@ func (ui *webUI) databaseName(ctx context.Context) string {
 
 	ui.cachedDatabaseName.Store(&name)
 	return name
+}
+
+const otherOriginText = "The request was rejected because it appears to come from another site. " +
+	"If you're using a reverse proxy, configure it to forward the Host header. " +
+	"For nginx, add: proxy_set_header Host $http_host;"
+
+// Setting is a context key that turns on an option. [webUI.identify] reads it. The settings can't be
+// passed directly, because their wrappers accept any [http.Handler], and other middleware may sit
+// between them and the web UI.
+type Setting int
+
+// The functions of the same names in package operator set these keys.
+const (
+	WithoutPayloads Setting = iota
+	WithCorrections
+)
+
+// visitor is the user behind a request.
+type visitor struct {
+	permissions
+
+	name string
+}
+
+// permissions says what a visitor may do and see, beyond the read-only pages that are open to
+// everyone.
+type permissions struct {
+	MayChange     bool
+	MayCorrect    bool
+	HidesPayloads bool
+}
+
+func (ui *webUI) identify(r *http.Request) visitor {
+	ctx := r.Context()
+
+	var v visitor
+	if ui.authorise != nil {
+		v.name, v.MayChange = ui.authorise(r)
+	}
+
+	v.HidesPayloads = !v.MayChange || ctx.Value(WithoutPayloads) != nil
+	v.MayCorrect = !v.HidesPayloads && ctx.Value(WithCorrections) != nil
+	return v
+}
+
+// isSameOrigin guards against cross-site request forgery. Safe methods such as GET always pass.
+//
+// Over plain HTTP, browsers send only the Origin header, which then has to match the host. A
+// reverse proxy may have replaced the host, so X-Forwarded-Host is accepted too. That's safe
+// because a page on another site can set neither header.
+func (ui *webUI) isSameOrigin(r *http.Request) bool {
+	if ui.origins.Check(r) == nil {
+		return true
+	}
+
+	// Each proxy may append a host, so the first one is the host that the browser used.
+	host, _, _ := strings.Cut(r.Header.Get("X-Forwarded-Host"), ",")
+	if host == "" {
+		// An empty host would match the origin "null".
+		return false
+	}
+
+	forwarded := r.Clone(r.Context())
+	forwarded.Host = host
+	return ui.origins.Check(forwarded) == nil
 }
