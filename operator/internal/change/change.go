@@ -118,6 +118,9 @@ type Change struct {
 
 	// Execution is zero until [Change.Execute] runs.
 	Execution execution
+
+	// store is set by [Prepare], so a change that skipped it can't write.
+	store Store
 }
 
 // execution records how far a change got, for the log and the notice that follow it.
@@ -151,14 +154,14 @@ type Confirmation struct {
 
 // Prepare loads what the user needs to see before deciding. It returns [ErrNothingToChange]
 // if the target doesn't exist.
-func Prepare(ctx context.Context, store backend.Reader, req Request) (*Change, error) {
+func Prepare(ctx context.Context, w Writer, req Request) (*Change, error) {
 	if !backend.IsStorable(req.Owner) || !backend.IsStorable(req.ID) {
 		return nil, ErrNothingToChange
 	}
 
-	c := &Change{Request: req, Action: Actions[req.ActionName]}
+	c := &Change{Request: req, Action: Actions[req.ActionName], store: w.store}
 	err := backend.WithTimeout(ctx, changeTimeout, func(ctx context.Context) error {
-		return c.prepare(ctx, store, c)
+		return c.prepare(ctx, backend.NewReader(w.store), c)
 	})
 	if err != nil {
 		return nil, err
@@ -167,7 +170,7 @@ func Prepare(ctx context.Context, store backend.Reader, req Request) (*Change, e
 }
 
 // Execute applies a change that was just prepared, provided that the confirmation covers it.
-func (c *Change) Execute(ctx context.Context, w Writer, confirmed Confirmation) error {
+func (c *Change) Execute(ctx context.Context, confirmed Confirmation) error {
 	if err := c.checkConfirmation(confirmed); err != nil {
 		return err
 	}
@@ -175,9 +178,9 @@ func (c *Change) Execute(ctx context.Context, w Writer, confirmed Confirmation) 
 		c.Execution.token = confirmed.SeenVersion
 	}
 
-	ctx = withAuthor(ctx, w.store, confirmed.User, c.ActionName)
+	ctx = withAuthor(ctx, c.store, confirmed.User, c.ActionName)
 	return backend.WithTimeout(ctx, c.timeout(confirmed), func(ctx context.Context) error {
-		changed, err := c.apply(ctx, w.store, c)
+		changed, err := c.apply(ctx, c.store, c)
 		if err != nil {
 			return err
 		}

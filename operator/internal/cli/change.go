@@ -50,7 +50,7 @@ func (c *cli) confirmAndExecute(ctx context.Context, typed change.Request, prepa
 		fmt.Fprintln(c.out, prepared.FinalWarning)
 	}
 
-	// Executing always refuses a malformed answer, so there's no point in asking.
+	// Execute always refuses a malformed answer, so there's no point in asking.
 	if c.flags.yes || prepared.HasMalformedAnswer() {
 		return c.executeAndReport(ctx, prepared, change.Confirmation{SeenVersion: c.unpromptedVersion(prepared)})
 	}
@@ -117,7 +117,7 @@ func (c *cli) reload(ctx context.Context, prepared *change.Change) (*change.Chan
 	if prepared.Correction != nil {
 		return prepared, nil
 	}
-	return change.Prepare(ctx, c.store, prepared.Request)
+	return change.Prepare(ctx, c.writer, prepared.Request)
 }
 
 func (c *cli) executeAndReport(ctx context.Context, prepared *change.Change, confirmed change.Confirmation) error {
@@ -139,7 +139,7 @@ func (c *cli) execute(ctx context.Context, prepared *change.Change, confirmed ch
 
 	confirmed.User = osUserName()
 	confirmed.SkipTimeout = cliSkipTimeout
-	err := prepared.Execute(ctx, c.writer, confirmed)
+	err := prepared.Execute(ctx, confirmed)
 
 	// This error quotes the stored answer, which has to stay hidden.
 	if c.flags.noPayloads && errors.Is(err, change.ErrAlreadyAnswered) {

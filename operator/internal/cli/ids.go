@@ -18,7 +18,7 @@ func (c *cli) resolveChange(ctx context.Context, req change.Request) (*change.Ch
 	// Scripts pass numbers along with --yes. A retry takes the number even if it's also another
 	// event's ID, since retrying the wrong event loses no data.
 	if req.ActionName == change.RetryName && c.flags.yes {
-		prepared, err := change.Prepare(ctx, c.store, req)
+		prepared, err := change.Prepare(ctx, c.writer, req)
 		if !errors.Is(err, change.ErrNothingToChange) {
 			return prepared, err
 		}
@@ -31,7 +31,7 @@ func (c *cli) resolveChange(ctx context.Context, req change.Request) (*change.Ch
 		}
 		candidate.ID = id
 
-		prepared, err := change.Prepare(ctx, c.store, candidate)
+		prepared, err := change.Prepare(ctx, c.writer, candidate)
 		if !errors.Is(err, change.ErrNothingToChange) {
 			return prepared, err
 		}

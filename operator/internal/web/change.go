@@ -35,7 +35,7 @@ func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 		Answer:     r.PostFormValue(fieldAnswer),
 	}
 
-	prepared, err := change.Prepare(ctx, ui.store, req)
+	prepared, err := change.Prepare(ctx, ui.writer, req)
 	if err != nil {
 		if !isSubmitted {
 			return errorView(err)
@@ -58,7 +58,7 @@ func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 func (ui *webUI) submitChange(r *http.Request, visitor visitor, req change.Request, prepared *change.Change) view {
 	ctx := r.Context()
 
-	err := prepared.Execute(ctx, ui.writer, change.Confirmation{
+	err := prepared.Execute(ctx, change.Confirmation{
 		User:                 visitor.name,
 		SeenVersion:          r.PostFormValue(fieldSeen),
 		AcceptsUnusualAnswer: r.PostFormValue(fieldAnyway) != "",
@@ -87,7 +87,7 @@ func (ui *webUI) failedChangeView(ctx context.Context, visitor visitor, req chan
 		return errorView(cause)
 	}
 
-	current, err := change.Prepare(ctx, ui.store, req)
+	current, err := change.Prepare(ctx, ui.writer, req)
 	if err != nil {
 		return errorView(err)
 	}

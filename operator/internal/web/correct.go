@@ -61,7 +61,7 @@ func (ui *webUI) serveCorrection(r *http.Request, visitor visitor, prepared *cha
 	}
 
 	confirmed := change.Confirmation{User: visitor.name, SeenVersion: prepared.Version()}
-	err = prepared.Execute(r.Context(), ui.writer, confirmed)
+	err = prepared.Execute(r.Context(), confirmed)
 	ui.writer.Log(r.Context(), visitor.name, prepared.Request, err, prepared.LogDetails()...)
 	if err != nil {
 		return withFormError(v, err)
