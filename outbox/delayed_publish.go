@@ -93,7 +93,7 @@ func (o *Outbox) storeInOwnTx(ctx context.Context, messages []encodedMessage) er
 	ctx, cancelTimeout := context.WithTimeout(ctx, ownTxTimeout)
 	defer cancelTimeout()
 
-	err := o.transact(ctx, func(conn *sql.Conn) error {
+	err := o.dialect.transact(ctx, func(conn *sql.Conn) error {
 		chunks := chunkWriter{insert: func(chunk []encodedMessage) error {
 			return o.delayed.insertInOwnTx(ctx, conn, chunk)
 		}}

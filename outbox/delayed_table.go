@@ -26,7 +26,7 @@ type delayedTable interface {
 	// insert stores messages in the caller's transaction and returns that transaction's location.
 	insert(ctx context.Context, tx any, messages []encodedMessage) (location, error)
 
-	// insertInOwnTx stores messages in a transaction from [Outbox.transact].
+	// insertInOwnTx stores messages in a transaction from [dialect.transact].
 	insertInOwnTx(ctx context.Context, conn *sql.Conn, messages []encodedMessage) error
 
 	// dryRun checks at startup that o can store and move messages, without committing anything.

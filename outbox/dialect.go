@@ -11,14 +11,13 @@ import (
 // Messages are ordered by their offset, the auto-incrementing number that each row gets when it's
 // inserted. The logs and the CLI call it the message's number.
 type dialect interface {
-	sessionDialect
 	leaseDialect
 
 	// tableName returns the schema-qualified name of the outbox table.
 	tableName() string
 
 	// openDelayed finds the table for [WithDelays].
-	openDelayed(ctx context.Context, db *sql.DB, cfg config) (delayedTable, error)
+	openDelayed(ctx context.Context, cfg config) (delayedTable, error)
 
 	// insert stores encoded messages in the caller's transaction and returns that transaction's
 	// location.
@@ -30,6 +29,13 @@ type dialect interface {
 	// dryRun checks at startup that o can store and forward messages, without committing anything.
 	// It also records o's location for the first time.
 	dryRun(ctx context.Context, o *Outbox) error
+
+	// transact runs fn in a short transaction on the outbox's own pool. On SQLite, fn may be called
+	// more than once.
+	transact(ctx context.Context, fn func(conn *sql.Conn) error) error
+
+	// peekConn returns a connection for a peek, which the caller must close.
+	peekConn(ctx context.Context) (*sql.Conn, error)
 
 	// peek reports whether any messages are waiting. It uses a single query and needs no
 	// transaction.
@@ -55,24 +61,6 @@ type dialect interface {
 
 	// backlog measures the messages that are waiting.
 	backlog(ctx context.Context, q querier) (backlogStats, error)
-}
-
-// sessionDialect controls the outbox's own transactions. The outbox shares its pool with handlers,
-// so these methods must work no matter which settings a handler has left in the session.
-type sessionDialect interface {
-	begin(ctx context.Context, conn *sql.Conn) error
-	commit(ctx context.Context, conn *sql.Conn) error
-	rollback(ctx context.Context, conn *sql.Conn) error
-}
-
-// connectionManager is implemented by a [dialect] that acquires its own connections, as SQLite does
-// in order to queue for the write lock. Other dialects leave that to the [Outbox].
-type connectionManager interface {
-	// transact runs fn in a transaction. It may call fn more than once.
-	transact(ctx context.Context, fn func(conn *sql.Conn) error) error
-
-	// peekConn returns a connection for [dialect.peek], which the caller must close.
-	peekConn(ctx context.Context) (*sql.Conn, error)
 }
 
 // leaseDialect manages the lease, which lets only one instance forward the table at a time.

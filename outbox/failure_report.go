@@ -195,7 +195,7 @@ func (r *failureReporter) update(ctx context.Context, attempt *outboxes.Attempt)
 	writer := r.outbox.failureWriter()
 
 	var updateErr error
-	err = r.outbox.transact(ctx, func(conn *sql.Conn) error {
+	err = r.outbox.dialect.transact(ctx, func(conn *sql.Conn) error {
 		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 		defer cancel()
 

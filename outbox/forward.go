@@ -194,7 +194,7 @@ func (f *forwarder) peek(ctx context.Context) {
 
 // deletePublishedThen deletes the published messages and then calls fn, all in one transaction.
 func (f *forwarder) deletePublishedThen(ctx context.Context, fn func(conn *sql.Conn) error) error {
-	err := f.outbox.transact(ctx, func(conn *sql.Conn) error {
+	err := f.outbox.dialect.transact(ctx, func(conn *sql.Conn) error {
 		if len(f.published) > 0 {
 			if err := f.outbox.dialect.delete(ctx, conn, f.published); err != nil {
 				return err

@@ -105,7 +105,8 @@ func record(t *testing.T, server *goldentest.Server) *goldentest.File {
 		require.NoError(t, tx.Rollback())
 		s.writeConn.Store(conn)
 	}
-	f.Add("begin")(d.begin(ctx, conn))
+	session := d.(sessionDialect)
+	f.Add("begin")(session.begin(ctx, conn))
 	f.Add("first")(d.firstOffset(ctx, conn))
 	f.Add("peek")(d.peek(ctx, conn))
 	f.Add("last")(d.lastOffset(ctx, conn))
@@ -118,8 +119,8 @@ func record(t *testing.T, server *goldentest.Server) *goldentest.File {
 	f.Add("delete")(d.delete(ctx, conn, []rowID{{1, 10}, {2, 20}}))
 	f.Add("backlog")(d.backlog(ctx, conn))
 	recordDelayed(t, f, d, conn)
-	f.Add("commit")(d.commit(ctx, conn))
-	f.Add("rollback")(d.rollback(ctx, conn))
+	f.Add("commit")(session.commit(ctx, conn))
+	f.Add("rollback")(session.rollback(ctx, conn))
 	return f
 }
 
@@ -152,7 +153,7 @@ func TestPeekDistrustsAReplicaOfMySQL(t *testing.T) {
 		server := goldentest.NewServer(t, "mysql")
 		server.Answer(goldentest.Answers{"@@read_only": {nil, true, readOnly}})
 
-		_, err := (&Outbox{db: server.DB, dialect: mySQL{}}).hasMessages(t.Context())
+		_, err := (&Outbox{dialect: mySQL{serverPool: serverPool{db: server.DB}}}).hasMessages(t.Context())
 
 		require.Equal(t, want, err, readOnly)
 	}

@@ -97,7 +97,7 @@ func (o *Outbox) isKnownLocation(ctx context.Context, loc location) (bool, error
 
 	var refreshErrs error
 	for _, candidate := range candidates {
-		err := candidate.transact(ctx, func(conn *sql.Conn) error {
+		err := candidate.dialect.transact(ctx, func(conn *sql.Conn) error {
 			return candidate.refreshLocation(ctx, conn)
 		})
 		refreshErrs = errors.Join(refreshErrs, err)

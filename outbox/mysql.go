@@ -26,6 +26,8 @@ import (
 // An explicit LIMIT overrides the session's sql_select_limit. Queries that return several rows need
 // one, while a single row is only affected if that setting is zero.
 type mySQL struct {
+	serverPool
+
 	// schema is the quoted name of the database, followed by a dot.
 	schema string
 
@@ -52,7 +54,7 @@ func openMySQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
 		return nil, migrations.MissingOutboxError(m.table)
 	}
 
-	v, isVitess, err := detectVitess(ctx, db, m)
+	v, isVitess, err := detectVitess(ctx, m)
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +77,12 @@ func inspectMySQL(ctx context.Context, db *sql.DB, cfg config) (m mySQL, isMigra
 	if err != nil {
 		return mySQL{}, false, err
 	}
-	m = mySQL{schema: schema, table: schema + cfg.migrationSet.Table, storeLocations: new(sync.Map)}
+	m = mySQL{
+		serverPool:     serverPool{db: db},
+		schema:         schema,
+		table:          schema + cfg.migrationSet.Table,
+		storeLocations: new(sync.Map),
+	}
 
 	// The query returns a row only once the migration's last statement has filled the lease table.
 	// The subtraction leaves room in the packet for the command byte.

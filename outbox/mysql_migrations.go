@@ -33,7 +33,7 @@ func migrateMySQL(ctx context.Context, db *sql.DB, cfg config) error {
 		return err
 	}
 
-	v, isVitess, err := detectVitess(ctx, db, m)
+	v, isVitess, err := detectVitess(ctx, m)
 	if err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func migrateMySQL(ctx context.Context, db *sql.DB, cfg config) error {
 		}
 	}
 
-	err = m.convertSizeColumn(ctx, db)
+	err = m.convertSizeColumn(ctx)
 	if errors.Is(err, tables.ErrUnavailable) {
 		return err
 	}
@@ -69,7 +69,7 @@ func migrateMySQL(ctx context.Context, db *sql.DB, cfg config) error {
 }
 
 // convertSizeColumn runs mySQLConvertSizeColumn if it's needed and can finish quickly.
-func (m mySQL) convertSizeColumn(ctx context.Context, db *sql.DB) error {
+func (m mySQL) convertSizeColumn(ctx context.Context) error {
 	timeout := maxCopyWait
 	if deadline, ok := ctx.Deadline(); ok {
 		// Leave the caller half of its time for the rest of its startup.
@@ -78,21 +78,21 @@ func (m mySQL) convertSizeColumn(ctx context.Context, db *sql.DB) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	return tables.TryOptional(ctx, db, func() error {
-		isGenerated, err := m.isSizeGenerated(ctx, db)
+	return tables.TryOptional(ctx, m.db, func() error {
+		isGenerated, err := m.isSizeGenerated(ctx)
 		if err != nil || !isGenerated {
 			return err
 		}
 
-		if err := m.checkSmallEnoughToCopy(ctx, db); err != nil {
+		if err := m.checkSmallEnoughToCopy(ctx); err != nil {
 			return err
 		}
-		return migrations.ExecuteOnMySQL(ctx, db, m.schema, m.expand(mySQLConvertSizeColumn))
+		return migrations.ExecuteOnMySQL(ctx, m.db, m.schema, m.expand(mySQLConvertSizeColumn))
 	})
 }
 
-func (m mySQL) isSizeGenerated(ctx context.Context, db *sql.DB) (bool, error) {
-	row := db.QueryRowContext(ctx, m.expand("show columns from {table} like 'size'"))
+func (m mySQL) isSizeGenerated(ctx context.Context) (bool, error) {
+	row := m.db.QueryRowContext(ctx, m.expand("show columns from {table} like 'size'"))
 
 	// The result's columns are Field, Type, Null, Key, Default and Extra.
 	var ignored any
@@ -103,11 +103,11 @@ func (m mySQL) isSizeGenerated(ctx context.Context, db *sql.DB) (bool, error) {
 	return extra == "STORED GENERATED", nil
 }
 
-func (m mySQL) checkSmallEnoughToCopy(ctx context.Context, db *sql.DB) error {
+func (m mySQL) checkSmallEnoughToCopy(ctx context.Context) error {
 	const query = "select count(*), coalesce(sum(size), 0) from (select size from {table} limit %d) m"
 
 	var messages, totalBytes int64
-	if err := db.QueryRowContext(ctx, m.expand(query, maxCopiedMessages+1)).Scan(&messages, &totalBytes); err != nil {
+	if err := m.db.QueryRowContext(ctx, m.expand(query, maxCopiedMessages+1)).Scan(&messages, &totalBytes); err != nil {
 		return err
 	}
 

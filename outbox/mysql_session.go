@@ -32,6 +32,10 @@ const (
 	mySQLRollback = "rollback and no chain no release"
 )
 
+func (m mySQL) transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
+	return m.transactWith(ctx, m, fn)
+}
+
 func (m mySQL) begin(ctx context.Context, conn *sql.Conn) error {
 	return m.executeTogether(ctx, conn,
 		mySQLOverrideSettings,

@@ -150,7 +150,7 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 	}
 
 	if cfg.hasDelays {
-		o.delayed, err = d.openDelayed(ctx, db, cfg)
+		o.delayed, err = d.openDelayed(ctx, cfg)
 		if err != nil {
 			return nil, err
 		}

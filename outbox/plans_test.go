@@ -22,7 +22,7 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 	}
 	batch := func() (read int) {
 		const count = "select seq_tup_read + idx_tup_fetch - $1 from pg_stat_xact_user_tables where schemaname = $2 and relname = 'idempotency_outbox'"
-		require.NoError(t, box.transact(ctx, func(conn *sql.Conn) error {
+		require.NoError(t, box.dialect.transact(ctx, func(conn *sql.Conn) error {
 			require.NoError(t, conn.QueryRowContext(ctx, count, 0, schema).Scan(&read))
 			first, err := p.firstOffset(ctx, conn)
 			require.NoError(t, err)
@@ -107,7 +107,7 @@ func TestBatchReadsFewPagesAfterAnalyzingDeletedRows(t *testing.T) {
 		p.expand(insertOneMessage)))
 
 	var before, after int
-	require.NoError(t, box.transact(ctx, func(conn *sql.Conn) error {
+	require.NoError(t, box.dialect.transact(ctx, func(conn *sql.Conn) error {
 		countPages := p.expand("select pg_stat_get_xact_blocks_fetched('{table}_pkey'::regclass)")
 		require.NoError(t, conn.QueryRowContext(ctx, countPages).Scan(&before))
 
@@ -180,7 +180,7 @@ func TestSchedulerReadsFewRowsOfALargeTable(t *testing.T) {
 	rowsRead := func() int {
 		const count = "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relid = '{delayed}'::regclass"
 		var before, after int
-		require.NoError(t, box.transact(ctx, func(conn *sql.Conn) error {
+		require.NoError(t, box.dialect.transact(ctx, func(conn *sql.Conn) error {
 			require.NoError(t, conn.QueryRowContext(ctx, d.expand(count)).Scan(&before))
 
 			entries, err := d.list(ctx, conn, minDueBatch)

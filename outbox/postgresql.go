@@ -22,6 +22,8 @@ import (
 
 // postgreSQL is the [dialect] for PostgreSQL.
 type postgreSQL struct {
+	serverPool
+
 	// table is the schema-qualified name of the outbox table.
 	table string
 
@@ -59,7 +61,7 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 		return nil, err
 	}
 
-	p := postgreSQL{table: schema + cfg.migrationSet.Table}
+	p := postgreSQL{serverPool: serverPool{db: db}, table: schema + cfg.migrationSet.Table}
 	if err := migrations.CheckCitus(ctx, db, cfg.log(), p.table); err != nil {
 		return nil, err
 	}
@@ -86,7 +88,7 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 		cfg.log().WarnContext(ctx, text, "table", p.table, "err", err)
 	}
 
-	if err := p.checkSequenceCache(ctx, db, cfg.log()); err != nil {
+	if err := p.checkSequenceCache(ctx, cfg.log()); err != nil {
 		return nil, err
 	}
 
@@ -101,13 +103,13 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 
 // checkSequenceCache logs a mistake if each session draws its offsets from a block of its own. It
 // returns an error only if the database is unavailable.
-func (p postgreSQL) checkSequenceCache(ctx context.Context, db *sql.DB, log *slog.Logger) error {
+func (p postgreSQL) checkSequenceCache(ctx context.Context, log *slog.Logger) error {
 	const query = `select name from pg_get_serial_sequence($1, 'offset') name
 		join pg_sequence on seqrelid = to_regclass(name) where seqcache > 1`
 
 	var sequence string
-	err := tables.TryOptional(ctx, db, func() error {
-		return db.QueryRowContext(ctx, query, p.table).Scan(&sequence)
+	err := tables.TryOptional(ctx, p.db, func() error {
+		return p.db.QueryRowContext(ctx, query, p.table).Scan(&sequence)
 	})
 
 	switch {

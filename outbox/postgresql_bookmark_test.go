@@ -112,7 +112,7 @@ func TestBookmarkHidesNoMessage(t *testing.T) {
 			},
 			"rolled back delete": func() {
 				s.exec(t, insertTwo)
-				require.Error(t, s.transact(t.Context(), func(conn *sql.Conn) error {
+				require.Error(t, s.dialect.transact(t.Context(), func(conn *sql.Conn) error {
 					require.NoError(t, execute(t.Context(), conn, s.pg.expand("delete from {table}")))
 					require.NoError(t, errorOf(s.pg.firstOffset(t.Context(), conn)))
 					return execute(t.Context(), conn, rewritetest.Failure)
@@ -140,7 +140,7 @@ func TestPollReadsFewRowsOfARestoredBacklog(t *testing.T) {
 		require.NotZero(t, s.first(t))
 
 		var before, after int
-		require.NoError(t, s.transact(t.Context(), func(conn *sql.Conn) error {
+		require.NoError(t, s.dialect.transact(t.Context(), func(conn *sql.Conn) error {
 			count := s.pg.expand("select pg_stat_get_xact_tuples_returned('{table}_pkey'::regclass)")
 			require.NoError(t, conn.QueryRowContext(t.Context(), count).Scan(&before))
 			require.NoError(t, errorOf(s.pg.firstOffset(t.Context(), conn)))

@@ -28,14 +28,14 @@ func migratePostgreSQLDelayed(ctx context.Context, db *sql.DB, cfg config) error
 	return cfg.migrationSet.Delayed().Migrate(ctx, tables.PostgreSQL{}, db, tableConfig)
 }
 
-func (p postgreSQL) openDelayed(ctx context.Context, db *sql.DB, cfg config) (delayedTable, error) {
+func (p postgreSQL) openDelayed(ctx context.Context, cfg config) (delayedTable, error) {
 	schema := tables.Unquote(strings.TrimSuffix(p.table, cfg.migrationSet.Table))
-	if _, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), schema, cfg.migrationSet.Delayed()); err != nil {
+	if _, err := migrations.FindOnPostgreSQL(ctx, p.db, cfg.log(), schema, cfg.migrationSet.Delayed()); err != nil {
 		return nil, err
 	}
 
 	d := postgreSQLDelayed{outbox: p}
-	if err := migrations.RequireCitusTrigger(ctx, db, cfg.log(), d.tableName()); err != nil {
+	if err := migrations.RequireCitusTrigger(ctx, p.db, cfg.log(), d.tableName()); err != nil {
 		return nil, err
 	}
 	return d, nil

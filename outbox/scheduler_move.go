@@ -122,7 +122,7 @@ func (m *mover) recheck(ctx context.Context) error {
 	ctx, cancel := withPollGrace(ctx)
 	defer cancel()
 
-	err := m.outbox.transact(ctx, func(conn *sql.Conn) error {
+	err := m.outbox.dialect.transact(ctx, func(conn *sql.Conn) error {
 		if err := m.outbox.delayed.lock(ctx, conn); err != nil {
 			return err
 		}

@@ -195,7 +195,7 @@ func (f *sequentialForwarder) setLeaseExpiry(ctx context.Context, lease *batchLe
 
 	// If this fails, the lease keeps its old expiry. At worst, another instance publishes the same
 	// messages.
-	_ = f.outbox.transact(ctx, func(conn *sql.Conn) error {
+	_ = f.outbox.dialect.transact(ctx, func(conn *sql.Conn) error {
 		return f.outbox.dialect.setLeaseExpiry(ctx, conn, lease.firstOffset, ttl)
 	})
 }

@@ -24,15 +24,27 @@ const (
 // connection on a replica, and some proxies send queries there when they're not in a transaction.
 var errReplica = errors.New("the server is read-only")
 
-// transact runs fn in a short transaction on the outbox's own pool. On SQLite, fn may be called
-// more than once.
-func (o *Outbox) transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
-	if manager, ok := o.dialect.(connectionManager); ok {
-		return manager.transact(ctx, fn)
-	}
+// sessionDialect controls the outbox's own transactions. The outbox shares its pool with handlers,
+// so these methods must work no matter which settings a handler has left in the session.
+type sessionDialect interface {
+	begin(ctx context.Context, conn *sql.Conn) error
+	commit(ctx context.Context, conn *sql.Conn) error
+	rollback(ctx context.Context, conn *sql.Conn) error
+}
 
+// serverPool is the outbox's pool on any database but SQLite, which has to queue for its write lock.
+type serverPool struct {
+	db *sql.DB
+}
+
+func (p serverPool) peekConn(ctx context.Context) (*sql.Conn, error) {
+	return p.db.Conn(ctx)
+}
+
+// transactWith runs fn in a transaction that s begins and ends.
+func (p serverPool) transactWith(ctx context.Context, s sessionDialect, fn func(conn *sql.Conn) error) error {
 	var noLimit conns.Limit
-	conn, err := conns.Acquire(ctx, noLimit, o.connect)
+	conn, err := conns.Acquire(ctx, noLimit, p.connect)
 	if err != nil {
 		return err
 	}
@@ -41,17 +53,17 @@ func (o *Outbox) transact(ctx context.Context, fn func(conn *sql.Conn) error) er
 	// Make the connection time out if the server's host disappears.
 	drivers.Watch(conn)
 
-	if err := o.runAndCommit(ctx, conn, fn); err != nil {
-		o.rollbackAndDiscard(ctx, conn)
+	if err := runAndCommit(ctx, s, conn, fn); err != nil {
+		rollbackAndDiscard(ctx, s, conn)
 		return err
 	}
 	return nil
 }
 
-// queryInTx runs query with [Outbox.transact], and returns its result if the transaction succeeds.
+// queryInTx runs query with [dialect.transact], and returns its result if the transaction succeeds.
 func queryInTx[T any](ctx context.Context, o *Outbox, query func(context.Context, querier) (T, error)) (T, error) {
 	var result T
-	err := o.transact(ctx, func(conn *sql.Conn) error {
+	err := o.dialect.transact(ctx, func(conn *sql.Conn) error {
 		var err error
 		result, err = query(ctx, conn)
 		return err
@@ -64,8 +76,8 @@ func queryInTx[T any](ctx context.Context, o *Outbox, query func(context.Context
 }
 
 // connect takes a connection from the pool.
-func (o *Outbox) connect(ctx context.Context) (*sql.Conn, error) {
-	conn, err := o.db.Conn(ctx)
+func (p serverPool) connect(ctx context.Context) (*sql.Conn, error) {
+	conn, err := p.db.Conn(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -82,25 +94,25 @@ func (o *Outbox) connect(ctx context.Context) (*sql.Conn, error) {
 	return conn, nil
 }
 
-func (o *Outbox) runAndCommit(ctx context.Context, conn *sql.Conn, fn func(conn *sql.Conn) error) error {
-	if err := o.dialect.begin(ctx, conn); err != nil {
+func runAndCommit(ctx context.Context, s sessionDialect, conn *sql.Conn, fn func(conn *sql.Conn) error) error {
+	if err := s.begin(ctx, conn); err != nil {
 		return err
 	}
 	if err := fn(conn); err != nil {
 		return err
 	}
-	return o.dialect.commit(ctx, conn)
+	return s.commit(ctx, conn)
 }
 
 // rollbackAndDiscard makes the pool replace a connection after a failure. The session itself may be
 // the cause, for example if a handler has left it with a different role.
-func (o *Outbox) rollbackAndDiscard(ctx context.Context, conn *sql.Conn) {
+func rollbackAndDiscard(ctx context.Context, s sessionDialect, conn *sql.Conn) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
 	defer cancel()
 
-	// Try to roll back first. If o.db wraps another pool, that pool may keep the connection, and
+	// Try to roll back first. If the pool wraps another pool, that pool may keep the connection, and
 	// the service's next statements would join the open transaction.
-	_ = o.dialect.rollback(ctx, conn)
+	_ = s.rollback(ctx, conn)
 	drivers.Discard(conn)
 }
 
@@ -114,18 +126,11 @@ func (o *Outbox) peek(ctx context.Context, query func(context.Context, *sql.Conn
 	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
 	defer cancel()
 
-	conn, err := o.peekConn(ctx)
+	conn, err := o.dialect.peekConn(ctx)
 	if err != nil {
 		return false, err
 	}
 	defer func() { _ = conn.Close() }()
 
 	return query(ctx, conn)
-}
-
-func (o *Outbox) peekConn(ctx context.Context) (*sql.Conn, error) {
-	if manager, ok := o.dialect.(connectionManager); ok {
-		return manager.peekConn(ctx)
-	}
-	return o.db.Conn(ctx)
 }

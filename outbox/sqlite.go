@@ -36,8 +36,6 @@ type sqlite struct {
 	writeConn atomic.Pointer[sql.Conn]
 }
 
-var _ connectionManager = (*sqlite)(nil)
-
 func migrateSQLite(ctx context.Context, db *sql.DB, cfg config) error {
 	tableConfig := tables.Config{Logger: cfg.logger}
 

@@ -34,14 +34,14 @@ type vitess struct {
 	isSharded bool
 }
 
-// detectVitess returns the Vitess dialect for m's table, or false if db isn't connected to vtgate.
-func detectVitess(ctx context.Context, db *sql.DB, m mySQL) (vitess, bool, error) {
-	session, isVitess, err := tables.FindVitess(ctx, db)
+// detectVitess returns the Vitess dialect for m's table, or false if m isn't connected to vtgate.
+func detectVitess(ctx context.Context, m mySQL) (vitess, bool, error) {
+	session, isVitess, err := tables.FindVitess(ctx, m.db)
 	if err != nil || !isVitess {
 		return vitess{}, false, err
 	}
 
-	isSharded, err := isKeyspaceSharded(ctx, db, m.schema)
+	isSharded, err := isKeyspaceSharded(ctx, m.db, m.schema)
 	if err != nil {
 		return vitess{}, false, err
 	}
@@ -74,7 +74,7 @@ func isKeyspaceSharded(ctx context.Context, db *sql.DB, tablePrefix string) (boo
 	return false, nil
 }
 
-func (vitess) openDelayed(context.Context, *sql.DB, config) (delayedTable, error) {
+func (vitess) openDelayed(context.Context, config) (delayedTable, error) {
 	return nil, errDelaysOnVitess
 }
 
@@ -117,6 +117,11 @@ func (v vitess) shardKeyColumn(ctx context.Context) (extraColumn, error) {
 // locate always returns the zero location, because each shard has its own server.
 func (vitess) locate(context.Context, querier) (location, error) {
 	return location{}, nil
+}
+
+// transact has to be repeated here, since [mySQL.transact] would use MySQL's begin and commit.
+func (v vitess) transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
+	return v.transactWith(ctx, v, fn)
 }
 
 func (vitess) begin(ctx context.Context, conn *sql.Conn) error {
