@@ -29,8 +29,9 @@ type delayedTable interface {
 	// insertInOwnTx stores messages in a transaction from [dialect.transact].
 	insertInOwnTx(ctx context.Context, conn *sql.Conn, messages []encodedMessage) error
 
-	// dryRun checks at startup that o can store and move messages, without committing anything.
-	dryRun(ctx context.Context, o *Outbox) error
+	// dryRun checks at startup that messages can be stored and moved, without committing anything.
+	// It may call store with a [*sql.Tx] in which to store a delayed test message.
+	dryRun(ctx context.Context, store dryRunStep) error
 
 	// peek reports whether list may find any messages. It uses a single query and needs no
 	// transaction.

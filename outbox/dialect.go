@@ -26,9 +26,10 @@ type dialect interface {
 	// locate returns the server and database that q is connected to.
 	locate(ctx context.Context, q querier) (location, error)
 
-	// dryRun checks at startup that o can store and forward messages, without committing anything.
-	// It also records o's location for the first time.
-	dryRun(ctx context.Context, o *Outbox) error
+	// dryRun checks at startup that messages can be stored and forwarded, without committing
+	// anything. It calls locate to record the outbox's location for the first time. It may then call
+	// store with a [*sql.Tx] in which to store a test message.
+	dryRun(ctx context.Context, locate, store dryRunStep) error
 
 	// transact runs fn in a short transaction on the outbox's own pool. On SQLite, fn may be called
 	// more than once.

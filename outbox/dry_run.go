@@ -3,63 +3,52 @@ package outbox
 import (
 	"context"
 	"database/sql"
-	"time"
-
-	"github.com/ThreeDotsLabs/watermill/components/delay"
-	"github.com/ThreeDotsLabs/watermill/message"
-
-	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
-const (
-	// dryRunTopic is the topic of the test message, which is never committed.
-	dryRunTopic = "rehearsal"
+// dryRunShardKey is a shard key that every kind of Vitess vindex accepts.
+const dryRunShardKey = "0"
 
-	// dryRunShardKey is a shard key that every kind of Vitess vindex accepts.
-	dryRunShardKey = "0"
-)
+// dryRunStep is a part of a dry run, which uses a transaction that will be rolled back.
+type dryRunStep func(ctx context.Context, tx querier) error
 
-// txCheck looks for a setup problem, using a transaction that will be rolled back.
-type txCheck func(ctx context.Context, tx *sql.Tx) error
-
-func (p postgreSQL) dryRun(ctx context.Context, o *Outbox) error {
-	return o.dryRunOnPostgreSQL(ctx, p.checkPrivileges)
+func (p postgreSQL) dryRun(ctx context.Context, locate, store dryRunStep) error {
+	return p.dryRunWith(ctx, locate, store, p.checkPrivileges)
 }
 
-func (p postgreSQLUnleased) dryRun(ctx context.Context, o *Outbox) error {
-	return o.dryRunOnPostgreSQL(ctx, p.checkPrivileges)
+func (p postgreSQLUnleased) dryRun(ctx context.Context, locate, store dryRunStep) error {
+	return p.dryRunWith(ctx, locate, store, p.checkPrivileges)
 }
 
-func (m mySQL) dryRun(ctx context.Context, o *Outbox) error {
-	return o.storeAndRollBack(ctx, sql.LevelReadCommitted, m.checkPrivileges)
+func (m mySQL) dryRun(ctx context.Context, locate, store dryRunStep) error {
+	return m.runAndRollBack(ctx, sql.LevelReadCommitted, locate, store, m.checkPrivileges)
 }
 
 // dryRun only has to store a message, because Vitess has a single privilege for all writes. It sets
 // no isolation level, which Vitess would keep in the session after the transaction.
-func (vitess) dryRun(ctx context.Context, o *Outbox) error {
-	return o.storeAndRollBack(OnShard(ctx, dryRunShardKey), sql.LevelDefault)
+func (v vitess) dryRun(ctx context.Context, locate, store dryRunStep) error {
+	return v.runAndRollBack(OnShard(ctx, dryRunShardKey), sql.LevelDefault, locate, store)
 }
 
 // dryRun doesn't store a message, since that would mean waiting for a running handler's write lock.
-func (s *sqlite) dryRun(ctx context.Context, o *Outbox) error {
+func (s *sqlite) dryRun(ctx context.Context, locate, _ dryRunStep) error {
 	return s.inReadTx(ctx, func(conn *sql.Conn) error {
-		if err := o.refreshLocation(ctx, conn); err != nil {
+		if err := locate(ctx, conn); err != nil {
 			return err
 		}
 		return s.checkWritable(ctx, conn)
 	})
 }
 
-func (postgreSQLDelayed) dryRun(ctx context.Context, o *Outbox) error {
-	return o.delayAndRollBack(ctx)
+func (d postgreSQLDelayed) dryRun(ctx context.Context, store dryRunStep) error {
+	return d.outbox.delayAndRollBack(ctx, d, store)
 }
 
-func (mySQLDelayed) dryRun(ctx context.Context, o *Outbox) error {
-	return o.delayAndRollBack(ctx)
+func (d mySQLDelayed) dryRun(ctx context.Context, store dryRunStep) error {
+	return d.outbox.delayAndRollBack(ctx, d, store)
 }
 
 // dryRun only reads, since [sqlite.dryRun] has already shown that the database is writable.
-func (d sqliteDelayed) dryRun(ctx context.Context, _ *Outbox) error {
+func (d sqliteDelayed) dryRun(ctx context.Context, _ dryRunStep) error {
 	return d.outbox.inReadTx(ctx, func(conn *sql.Conn) error {
 		_, err := d.list(ctx, conn, 1)
 		return err
@@ -68,41 +57,31 @@ func (d sqliteDelayed) dryRun(ctx context.Context, _ *Outbox) error {
 
 // delayAndRollBack tries out the statements for delayed messages in a transaction that it then
 // rolls back.
-func (o *Outbox) delayAndRollBack(ctx context.Context) error {
-	tx, err := o.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
-	if err != nil {
-		return err
-	}
-	defer func() { _ = tx.Rollback() }()
+func (p serverPool) delayAndRollBack(ctx context.Context, table delayedTable, store dryRunStep) error {
+	return p.runAndRollBack(ctx, sql.LevelReadCommitted, store, func(ctx context.Context, tx querier) error {
+		if _, err := table.list(ctx, tx, 1); err != nil {
+			return err
+		}
 
-	msg := message.NewMessageWithContext(InTx(ctx, tx), "", nil)
-	delay.Message(msg, delay.For(time.Hour))
-	if err := o.Publish(dryRunTopic, msg); err != nil {
+		// No message has this ID, so nothing is moved.
+		_, err := table.move(ctx, tx, []int64{0})
 		return err
-	}
-
-	if _, err := o.delayed.list(ctx, tx, 1); err != nil {
-		return err
-	}
-
-	// No message has this ID, so nothing is moved.
-	_, err = o.delayed.move(ctx, tx, []int64{0})
-	return err
+	})
 }
 
-// dryRunOnPostgreSQL checks the table's sequence as well as the role's privileges. Only on
-// PostgreSQL can a sequence fall behind its table.
-func (o *Outbox) dryRunOnPostgreSQL(ctx context.Context, checkPrivileges txCheck) error {
+// dryRunWith checks the table's sequence as well as the role's privileges. Only on PostgreSQL can a
+// sequence fall behind its table.
+func (p postgreSQL) dryRunWith(ctx context.Context, locate, store, checkPrivileges dryRunStep) error {
 	// Read the highest offset before the transaction begins, since a transaction that reads and
 	// then writes can deadlock with another instance's migration.
-	highestOffset, err := o.dialect.lastOffset(ctx, o.db)
+	highestOffset, err := p.lastOffset(ctx, p.db)
 	if err != nil {
 		return err
 	}
 
-	return o.storeAndRollBack(ctx, sql.LevelReadCommitted, func(ctx context.Context, tx *sql.Tx) error {
+	return p.runAndRollBack(ctx, sql.LevelReadCommitted, locate, store, func(ctx context.Context, tx querier) error {
 		if highestOffset > 0 {
-			if err := o.checkSequence(ctx, tx, highestOffset); err != nil {
+			if err := p.checkSequence(ctx, tx, highestOffset); err != nil {
 				return err
 			}
 		}
@@ -110,26 +89,16 @@ func (o *Outbox) dryRunOnPostgreSQL(ctx context.Context, checkPrivileges txCheck
 	})
 }
 
-// storeAndRollBack records the outbox's location, stores a test message and runs the checks, all in
-// one transaction that it then rolls back.
-func (o *Outbox) storeAndRollBack(ctx context.Context, isolation sql.IsolationLevel, checks ...txCheck) error {
-	tx, err := o.db.BeginTx(ctx, &sql.TxOptions{Isolation: isolation})
+// runAndRollBack runs the steps in one transaction that it then rolls back.
+func (p serverPool) runAndRollBack(ctx context.Context, isolation sql.IsolationLevel, steps ...dryRunStep) error {
+	tx, err := p.db.BeginTx(ctx, &sql.TxOptions{Isolation: isolation})
 	if err != nil {
 		return err
 	}
 	defer func() { _ = tx.Rollback() }()
 
-	if err := o.refreshLocation(ctx, tx); err != nil {
-		return err
-	}
-
-	msg := message.NewMessageWithContext(InTx(ctx, tx), "", nil)
-	if err := o.Publish(dryRunTopic, msg); err != nil {
-		return err
-	}
-
-	for _, check := range checks {
-		if err := check(ctx, tx); err != nil {
+	for _, step := range steps {
+		if err := step(ctx, tx); err != nil {
 			return err
 		}
 	}
@@ -138,8 +107,8 @@ func (o *Outbox) storeAndRollBack(ctx context.Context, isolation sql.IsolationLe
 
 // checkSequence logs an error if the message just stored in tx didn't raise the highest offset,
 // which means that the table's sequence has fallen behind its rows.
-func (o *Outbox) checkSequence(ctx context.Context, tx *sql.Tx, highestBefore int64) error {
-	highestAfter, err := o.dialect.lastOffset(ctx, tx)
+func (p postgreSQL) checkSequence(ctx context.Context, tx querier, highestBefore int64) error {
+	highestAfter, err := p.lastOffset(ctx, tx)
 	if err != nil {
 		// The error has aborted tx, so the next statement would fail without showing the cause.
 		return err
@@ -149,7 +118,7 @@ func (o *Outbox) checkSequence(ctx context.Context, tx *sql.Tx, highestBefore in
 		const text = "idempotency: outbox has a sequence that is behind the highest message number in its table, " +
 			"so new messages will be sent ahead of older ones; " +
 			"advance the sequence with setval (see docs/tables.md#move-the-database)"
-		logs.To(o.logger).ErrorContext(ctx, text, "table", o.table, "highest_number", highestBefore)
+		p.log.ErrorContext(ctx, text, "table", p.table, "highest_number", highestBefore)
 	}
 	return nil
 }

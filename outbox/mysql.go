@@ -168,7 +168,7 @@ func (m mySQL) runInsert(ctx context.Context, q querier, query string) error {
 
 // checkPrivileges tries out the statements that forwarding needs, because the server checks some
 // privileges only when a statement uses them. The caller must roll tx back.
-func (m mySQL) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
+func (m mySQL) checkPrivileges(ctx context.Context, tx querier) error {
 	if _, err := m.takeBatch(ctx, tx); err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -16,6 +17,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
+
+// dryRunTopic is the topic of the test message, which is never committed.
+const dryRunTopic = "rehearsal"
 
 // Outbox is a [message.Publisher] that stores messages but doesn't forward them. Most services
 // should use a [Publisher] instead. Publish through an Outbox only if:
@@ -26,16 +30,15 @@ import (
 // Messages stay in the table until a Publisher with the same options forwards them, from this
 // process or another. An Outbox is safe for concurrent use.
 type Outbox struct {
-	db      *sql.DB
 	dialect dialect
 
 	// table is the schema-qualified name of the outbox table.
 	table string
 
-	// location is the last known location of db. It can change after a restart or a failover.
+	// location is the last known location of the pool. It can change after a restart or a failover.
 	location atomic.Pointer[location]
 
-	// initialLocation is the location of db when New was called.
+	// initialLocation is the location of the pool when New was called.
 	initialLocation location
 
 	// checkedLocations is the set of other locations that checkLocation has already seen.
@@ -74,11 +77,11 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 		return nil, fmt.Errorf("outbox: New: %w", err)
 	}
 
-	if err := o.dialect.dryRun(ctx, o); err != nil {
+	if err := o.dialect.dryRun(ctx, o.refreshLocation, o.storeTestMessage); err != nil {
 		return nil, fmt.Errorf("outbox: New: %w", asSetupError(ctx, err))
 	}
 	if o.hasDelays() {
-		if err := o.delayed.dryRun(ctx, o); err != nil {
+		if err := o.delayed.dryRun(ctx, o.delayTestMessage); err != nil {
 			return nil, fmt.Errorf("outbox: New: can't use table %s, which WithDelays needs "+
 				"(check SELECT, INSERT and DELETE privileges): %w",
 				o.delayed.tableName(), asSetupError(ctx, err))
@@ -139,7 +142,6 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 	}
 
 	o := &Outbox{
-		db:               db,
 		dialect:          d,
 		table:            d.tableName(),
 		checkedLocations: new(sync.Map),
@@ -159,6 +161,16 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 	}
 
 	return o, nil
+}
+
+func (o *Outbox) storeTestMessage(ctx context.Context, tx querier) error {
+	return o.Publish(dryRunTopic, message.NewMessageWithContext(InTx(ctx, tx), "", nil))
+}
+
+func (o *Outbox) delayTestMessage(ctx context.Context, tx querier) error {
+	msg := message.NewMessageWithContext(InTx(ctx, tx), "", nil)
+	delay.Message(msg, delay.For(time.Hour))
+	return o.Publish(dryRunTopic, msg)
 }
 
 // asSetupError wraps the error of a startup check in [idempotency.ErrSetup], unless it's a temporary

@@ -17,7 +17,7 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 	ctx, schema := t.Context(), pgtest.Schema(t)
 	box, p := openInSchema(t, schema)
 	exec := func(statement string, args ...any) {
-		_, err := box.db.ExecContext(ctx, p.expand(statement), args...)
+		_, err := p.db.ExecContext(ctx, p.expand(statement), args...)
 		require.NoError(t, err)
 	}
 	batch := func() (read int) {
@@ -57,13 +57,13 @@ func TestPeekReadsFewRowsOfALargeTable(t *testing.T) {
 	ctx := t.Context()
 	box, p := openInSchema(t, pgtest.Schema(t))
 	withoutBookmarks := postgreSQL{table: p.table}
-	require.NoError(t, execute(ctx, box.db,
+	require.NoError(t, execute(ctx, p.db,
 		p.expand("alter table {table} set (autovacuum_enabled = false)"),
 		p.expand("vacuum analyze {table}")))
 	_, err := queryInTx(ctx, box, p.firstOffset)
 	require.NoError(t, err)
 
-	conn, err := box.db.Conn(ctx)
+	conn, err := p.db.Conn(ctx)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, conn.Close()) }()
 	peek := func(want bool) {
@@ -99,7 +99,7 @@ func TestBatchReadsFewPagesAfterAnalyzingDeletedRows(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	box, p := openInSchema(t, pgtest.Schema(t))
-	require.NoError(t, execute(ctx, box.db,
+	require.NoError(t, execute(ctx, p.db,
 		p.expand("alter table {table} set (autovacuum_enabled = false)"),
 		p.expand("insert into {table} (uuid, transaction_id) select '', i::text::xid8 from generate_series(1, 50000) i"),
 		p.expand("delete from {table}"),
@@ -140,7 +140,7 @@ func deleteBesideTransaction(t *testing.T, first, second string) {
 	t.Helper()
 	ctx := t.Context()
 	box, p := openInSchema(t, pgtest.Schema(t))
-	require.NoError(t, execute(ctx, box.db, p.expand(insertOneMessage)))
+	require.NoError(t, execute(ctx, p.db, p.expand(insertOneMessage)))
 	batch, err := queryInTx(ctx, box, p.takeBatch)
 	require.NoError(t, err)
 
@@ -151,7 +151,7 @@ func deleteBesideTransaction(t *testing.T, first, second string) {
 	require.NoError(t, err)
 
 	deleted := make(chan error, 1)
-	go func() { deleted <- p.delete(ctx, box.db, []rowID{batch[0].rowID}) }()
+	go func() { deleted <- p.delete(ctx, p.db, []rowID{batch[0].rowID}) }()
 	await.True(t, func() (isWaiting bool) {
 		const query = "select count(*) > 0 from pg_locks where not granted and pg_backend_pid() = any (pg_blocking_pids(pid))"
 		require.NoError(t, other.QueryRow(ctx, query).Scan(&isWaiting))
@@ -174,7 +174,7 @@ func TestSchedulerReadsFewRowsOfALargeTable(t *testing.T) {
 	d := postgreSQLDelayed{outbox: p}
 	insert := func(count int) {
 		const query = "insert into {delayed} (due_at, envelope) select '2000-01-01', '' from generate_series(1, $1)"
-		_, err := box.db.ExecContext(ctx, d.expand(query), count)
+		_, err := p.db.ExecContext(ctx, d.expand(query), count)
 		require.NoError(t, err)
 	}
 	rowsRead := func() int {
@@ -198,7 +198,7 @@ func TestSchedulerReadsFewRowsOfALargeTable(t *testing.T) {
 		return after - before
 	}
 	insert(1)
-	require.NoError(t, execute(ctx, box.db,
+	require.NoError(t, execute(ctx, p.db,
 		d.expand("alter table {delayed} set (autovacuum_enabled = false)"),
 		d.expand("vacuum analyze {delayed}")))
 	for range 10 {
@@ -209,7 +209,7 @@ func TestSchedulerReadsFewRowsOfALargeTable(t *testing.T) {
 	insert(30_000)
 
 	require.Less(t, rowsRead(), 100, "with the old plans")
-	require.NoError(t, execute(ctx, box.db, d.expand("analyze {delayed}")))
+	require.NoError(t, execute(ctx, p.db, d.expand("analyze {delayed}")))
 	require.Less(t, rowsRead(), 100, "with new plans")
 }
 

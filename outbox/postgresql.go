@@ -36,6 +36,8 @@ type postgreSQL struct {
 
 	// bookmarks is nil if the table doesn't support them. Every poll then starts at its beginning.
 	bookmarks *bookmarker
+
+	log *slog.Logger
 }
 
 func migratePostgreSQL(ctx context.Context, db *sql.DB, cfg config) error {
@@ -61,8 +63,8 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 		return nil, err
 	}
 
-	p := postgreSQL{serverPool: serverPool{db: db}, table: schema + cfg.migrationSet.Table}
-	if err := migrations.CheckCitus(ctx, db, cfg.log(), p.table); err != nil {
+	p := postgreSQL{serverPool: serverPool{db: db}, table: schema + cfg.migrationSet.Table, log: cfg.log()}
+	if err := migrations.CheckCitus(ctx, db, p.log, p.table); err != nil {
 		return nil, err
 	}
 
@@ -85,17 +87,17 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 		const text = "idempotency: outbox can't skip over deleted rows when it polls, " +
 			"so forwarding will slow down during backups and other long transactions; " +
 			"fix the logged error and restart the service"
-		cfg.log().WarnContext(ctx, text, "table", p.table, "err", err)
+		p.log.WarnContext(ctx, text, "table", p.table, "err", err)
 	}
 
-	if err := p.checkSequenceCache(ctx, cfg.log()); err != nil {
+	if err := p.checkSequenceCache(ctx); err != nil {
 		return nil, err
 	}
 
 	if cannotLease {
 		const text = "idempotency: outbox cannot take its lease, so each instance may publish each message; " +
 			"grant UPDATE on the whole outbox table and restart the service"
-		cfg.log().ErrorContext(ctx, logs.RecordMistake(logs.OutboxWithoutLease, text), "table", p.table)
+		p.log.ErrorContext(ctx, logs.RecordMistake(logs.OutboxWithoutLease, text), "table", p.table)
 		return postgreSQLUnleased{postgreSQL: p}, nil
 	}
 	return p, nil
@@ -103,7 +105,7 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error
 
 // checkSequenceCache logs a mistake if each session draws its offsets from a block of its own. It
 // returns an error only if the database is unavailable.
-func (p postgreSQL) checkSequenceCache(ctx context.Context, log *slog.Logger) error {
+func (p postgreSQL) checkSequenceCache(ctx context.Context) error {
 	const query = `select name from pg_get_serial_sequence($1, 'offset') name
 		join pg_sequence on seqrelid = to_regclass(name) where seqcache > 1`
 
@@ -120,11 +122,11 @@ func (p postgreSQL) checkSequenceCache(ctx context.Context, log *slog.Logger) er
 	case err != nil:
 		const text = "idempotency: outbox can't check its sequence's cache size; " +
 			"make sure the sequence is set to CACHE 1, or messages will be sent out of order"
-		log.WarnContext(ctx, text, "table", p.table, "err", err)
+		p.log.WarnContext(ctx, text, "table", p.table, "err", err)
 	default:
 		text := "idempotency: the outbox's sequence has a cache, so messages are sent out of order; " +
 			"to turn the cache off, run: alter sequence " + sequence + " cache 1"
-		log.ErrorContext(ctx, logs.RecordMistake(logs.OutboxSequenceCache, text), "table", p.table)
+		p.log.ErrorContext(ctx, logs.RecordMistake(logs.OutboxSequenceCache, text), "table", p.table)
 	}
 	return nil
 }
@@ -205,7 +207,7 @@ func (postgreSQL) locate(ctx context.Context, q querier) (location, error) {
 }
 
 // checkPrivileges uses EXPLAIN, which checks a statement's privileges without running it.
-func (p postgreSQL) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
+func (p postgreSQL) checkPrivileges(ctx context.Context, tx querier) error {
 	query, args := p.buildTakeBatch()
 	if _, err := tx.ExecContext(ctx, "explain "+query, args...); err != nil {
 		return err

@@ -74,7 +74,7 @@ func TestBatchIncludesALateCommit(t *testing.T) {
 				require.NoError(t, err)
 				for _, stored := range batch {
 					forwarded = append(forwarded, string(stored.envelope))
-					require.NoError(t, d.delete(t.Context(), s.db, []rowID{stored.rowID}))
+					require.NoError(t, d.delete(t.Context(), s.pool.DB, []rowID{stored.rowID}))
 				}
 			}
 
@@ -160,19 +160,19 @@ func TestPollReturnsEachFailure(t *testing.T) {
 		withoutBookmarks.bookmarks = nil
 
 		steps := []func() error{
-			func() error { return errorOf(openBookmarker(ctx, s.db, s.table)) },
-			func() error { return s.pg.releaseLease(ctx, s.db, -1) },
-			func() error { return s.pg.setLeaseExpiry(ctx, s.db, 0, 0) },
+			func() error { return errorOf(openBookmarker(ctx, s.pool.DB, s.table)) },
+			func() error { return s.pg.releaseLease(ctx, s.pool.DB, -1) },
+			func() error { return s.pg.setLeaseExpiry(ctx, s.pool.DB, 0, 0) },
 			func() error { return errorOf(s.peek(ctx, withoutBookmarks.peek)) },
 		}
 		for _, d := range []dialect{s.pg, withoutBookmarks, postgreSQLUnleased{s.pg}} {
 			steps = append(steps,
-				func() error { return errorOf(d.firstOffset(ctx, s.db)) },
-				func() error { return errorOf(d.list(ctx, s.db, 0, math.MaxInt64, 1)) },
-				func() error { return errorOf(d.takeBatch(ctx, s.db)) },
-				func() error { return errorOf(d.acquireOrRenewLease(ctx, s.db, -1)) },
-				func() error { return d.delete(ctx, s.db, []rowID{{}}) },
-				func() error { return d.dryRun(ctx, s.Outbox) },
+				func() error { return errorOf(d.firstOffset(ctx, s.pool.DB)) },
+				func() error { return errorOf(d.list(ctx, s.pool.DB, 0, math.MaxInt64, 1)) },
+				func() error { return errorOf(d.takeBatch(ctx, s.pool.DB)) },
+				func() error { return errorOf(d.acquireOrRenewLease(ctx, s.pool.DB, -1)) },
+				func() error { return d.delete(ctx, s.pool.DB, []rowID{{}}) },
+				func() error { return d.dryRun(ctx, s.refreshLocation, s.storeTestMessage) },
 			)
 		}
 
@@ -188,7 +188,7 @@ func TestFirstPageKeepsItsLimits(t *testing.T) {
 		s.exec(t, `insert into {table} ("offset", uuid, transaction_id) select generate_series(1, 3), '', '3'`)
 
 		for last, limit := range map[int64]int{2: 10, 10: 2} {
-			page, err := s.pg.list(t.Context(), s.db, 0, last, limit)
+			page, err := s.pg.list(t.Context(), s.pool.DB, 0, last, limit)
 			require.NoError(t, err)
 			require.Equal(t, []int64{1, 2}, offsetsOf(entriesWithin(page, maxBatchMessages, maxBatchBytes)))
 		}
@@ -199,7 +199,7 @@ func TestListAcceptsAnIntegerOffsetColumn(t *testing.T) {
 	t.Parallel()
 	box, p := openInSchema(t, pgtest.Schema(t))
 	const alter = `alter table {table} alter "offset" type integer`
-	require.NoError(t, execute(t.Context(), box.db, p.expand(alter), p.expand(insertOneMessage)))
+	require.NoError(t, execute(t.Context(), p.db, p.expand(alter), p.expand(insertOneMessage)))
 
 	batch, err := queryInTx(t.Context(), box, postgreSQLUnleased{p}.takeBatch)
 

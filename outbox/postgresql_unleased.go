@@ -2,7 +2,6 @@ package outbox
 
 import (
 	"context"
-	"database/sql"
 	"math"
 	"time"
 )
@@ -18,7 +17,7 @@ type postgreSQLUnleased struct {
 // makes COMMIT wait for the standbys.
 const pgLockFirstRowQuery = `select from {table} where "offset" >= cast($1 as bigint) order by "offset" limit 1 for update`
 
-func (p postgreSQLUnleased) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
+func (p postgreSQLUnleased) checkPrivileges(ctx context.Context, tx querier) error {
 	if _, err := tx.ExecContext(ctx, "explain "+p.expand(pgLockFirstRowQuery), 0); err != nil {
 		return err
 	}

@@ -322,7 +322,7 @@ func TestDelayedMessageInAnotherDatabase(t *testing.T) {
 	stepByStep(t, func(t *testing.T, s *stepper) {
 		s.pool.On("^insert", strings.NewReplacer("current_database()", "'other'").Replace)
 		messages := []encodedMessage{{envelope: []byte("a"), dueAt: time.Now()}}
-		tx, err := s.db.BeginTx(t.Context(), nil)
+		tx, err := s.pool.DB.BeginTx(t.Context(), nil)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, tx.Rollback()) }()
 
