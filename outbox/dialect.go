@@ -17,7 +17,7 @@ type dialect interface {
 	tableName() string
 
 	// openDelayed finds the table for [WithDelays].
-	openDelayed(ctx context.Context, cfg config) (delayedTable, error)
+	openDelayed(ctx context.Context, cfg tableConfig) (delayedTable, error)
 
 	// insert stores encoded messages in the caller's transaction and returns that transaction's
 	// location.

@@ -45,7 +45,7 @@ type mySQL struct {
 	storeLocations *sync.Map
 }
 
-func openMySQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
+func openMySQL(ctx context.Context, db *sql.DB, cfg tableConfig) (dialect, error) {
 	m, isMigrated, err := inspectMySQL(ctx, db, cfg)
 	if err != nil {
 		return nil, err
@@ -72,7 +72,7 @@ func openMySQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
 
 // inspectMySQL resolves the table's name and, if the outbox has been fully migrated, reads the
 // server's statement limit.
-func inspectMySQL(ctx context.Context, db *sql.DB, cfg config) (m mySQL, isMigrated bool, err error) {
+func inspectMySQL(ctx context.Context, db *sql.DB, cfg tableConfig) (m mySQL, isMigrated bool, err error) {
 	schema, err := migrations.MySQLSchema(ctx, db, cfg.schema)
 	if err != nil {
 		return mySQL{}, false, err

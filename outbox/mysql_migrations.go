@@ -27,7 +27,7 @@ const (
 	maxCopyWait       = 5 * time.Second
 )
 
-func migrateMySQL(ctx context.Context, db *sql.DB, cfg config) error {
+func migrateMySQL(ctx context.Context, db *sql.DB, cfg tableConfig) error {
 	m, _, err := inspectMySQL(ctx, db, cfg)
 	if err != nil {
 		return err
@@ -41,15 +41,15 @@ func migrateMySQL(ctx context.Context, db *sql.DB, cfg config) error {
 		return errDelaysOnVitess
 	}
 
-	tableConfig := tables.Config{Schema: cfg.schema, Logger: cfg.logger}
+	migrationConfig := tables.Config{Schema: cfg.schema, Logger: cfg.logger}
 	set := cfg.migrationSet
 	set.IsSharded = isVitess && v.isSharded
-	if err := set.Migrate(ctx, tables.MySQL{}, db, tableConfig); err != nil {
+	if err := set.Migrate(ctx, tables.MySQL{}, db, migrationConfig); err != nil {
 		return err
 	}
 
 	if cfg.hasDelays {
-		if err := set.Delayed().Migrate(ctx, tables.MySQL{}, db, tableConfig); err != nil {
+		if err := set.Delayed().Migrate(ctx, tables.MySQL{}, db, migrationConfig); err != nil {
 			return err
 		}
 	}

@@ -130,13 +130,7 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 		return nil, err
 	}
 
-	kind, err := detectDatabase(ctx, db)
-	if err != nil {
-		return nil, err
-	}
-
-	openDialect := tables.Choose(kind, openPostgreSQL, openMySQL, openSQLite)
-	d, err := openDialect(ctx, db, cfg)
+	d, err := openTable(ctx, db, cfg.table)
 	if err != nil {
 		return nil, err
 	}
@@ -145,14 +139,14 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 		dialect:          d,
 		table:            d.tableName(),
 		checkedLocations: new(sync.Map),
-		logger:           cfg.logger,
+		logger:           cfg.table.logger,
 	}
 	if cfg.orderingKey != nil && *cfg.orderingKey != nil {
 		o.orderingKey = cfg.orderingKey
 	}
 
-	if cfg.hasDelays {
-		o.delayed, err = d.openDelayed(ctx, cfg)
+	if cfg.table.hasDelays {
+		o.delayed, err = d.openDelayed(ctx, cfg.table)
 		if err != nil {
 			return nil, err
 		}
@@ -187,39 +181,5 @@ func migrate(ctx context.Context, db *sql.DB, opts []Option) error {
 	if err != nil {
 		return err
 	}
-
-	kind, err := detectDatabase(ctx, db)
-	if err != nil {
-		return err
-	}
-
-	migrateDialect := tables.Choose(kind, migratePostgreSQL, migrateMySQL, migrateSQLite)
-	return migrateDialect(ctx, db, cfg)
-}
-
-// detectDatabase finds out which kind of database db is connected to.
-func detectDatabase(ctx context.Context, db *sql.DB) (tables.Dialect, error) {
-	var version string
-	if err := db.QueryRowContext(ctx, "select version()").Scan(&version); err != nil {
-		// SQLite has no version() function.
-		if isSQLite(ctx, db) {
-			return tables.SQLite{}, nil
-		}
-		return nil, err
-	}
-
-	// MySQL's and MariaDB's versions start with a digit, while PostgreSQL's starts with its name,
-	// and letters sort after digits.
-	if version != "" && version[0] <= '9' {
-		return tables.MySQL{}, nil
-	}
-	return tables.PostgreSQL{}, nil
-}
-
-func isSQLite(ctx context.Context, db *sql.DB) bool {
-	err := tables.RetryWhileBusy(ctx, func() error {
-		var version string
-		return db.QueryRowContext(ctx, "select sqlite_version()").Scan(&version)
-	})
-	return err == nil
+	return migrateTable(ctx, db, cfg.table)
 }

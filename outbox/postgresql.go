@@ -40,7 +40,7 @@ type postgreSQL struct {
 	log *slog.Logger
 }
 
-func migratePostgreSQL(ctx context.Context, db *sql.DB, cfg config) error {
+func migratePostgreSQL(ctx context.Context, db *sql.DB, cfg tableConfig) error {
 	err := cfg.migrationSet.Migrate(ctx, tables.PostgreSQL{}, db, tables.Config{Schema: cfg.schema, Logger: cfg.logger})
 	if err != nil || !cfg.hasDelays {
 		return err
@@ -57,7 +57,7 @@ const pgInspectQuery = `select current_database(), coalesce(max(atttypid::regtyp
 	from pg_attribute join pg_class c on c.oid = attrelid join pg_namespace n on n.oid = relnamespace
 	where nspname = (parse_ident($1))[1]::name and relname = (parse_ident($1))[2]::name`
 
-func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
+func openPostgreSQL(ctx context.Context, db *sql.DB, cfg tableConfig) (dialect, error) {
 	schema, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), cfg.schema, cfg.migrationSet)
 	if err != nil {
 		return nil, err

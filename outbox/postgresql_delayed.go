@@ -18,17 +18,17 @@ type postgreSQLDelayed struct {
 
 // migratePostgreSQLDelayed creates the table next to the outbox, which isn't always in the first
 // schema of the search path.
-func migratePostgreSQLDelayed(ctx context.Context, db *sql.DB, cfg config) error {
+func migratePostgreSQLDelayed(ctx context.Context, db *sql.DB, cfg tableConfig) error {
 	schema, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), cfg.schema, cfg.migrationSet)
 	if err != nil {
 		return err
 	}
 
-	tableConfig := tables.Config{Schema: tables.Unquote(schema), Logger: cfg.logger}
-	return cfg.migrationSet.Delayed().Migrate(ctx, tables.PostgreSQL{}, db, tableConfig)
+	migrationConfig := tables.Config{Schema: tables.Unquote(schema), Logger: cfg.logger}
+	return cfg.migrationSet.Delayed().Migrate(ctx, tables.PostgreSQL{}, db, migrationConfig)
 }
 
-func (p postgreSQL) openDelayed(ctx context.Context, cfg config) (delayedTable, error) {
+func (p postgreSQL) openDelayed(ctx context.Context, cfg tableConfig) (delayedTable, error) {
 	schema := tables.Unquote(strings.TrimSuffix(p.table, cfg.migrationSet.Table))
 	if _, err := migrations.FindOnPostgreSQL(ctx, p.db, cfg.log(), schema, cfg.migrationSet.Delayed()); err != nil {
 		return nil, err

@@ -36,17 +36,17 @@ type sqlite struct {
 	writeConn atomic.Pointer[sql.Conn]
 }
 
-func migrateSQLite(ctx context.Context, db *sql.DB, cfg config) error {
-	tableConfig := tables.Config{Logger: cfg.logger}
+func migrateSQLite(ctx context.Context, db *sql.DB, cfg tableConfig) error {
+	migrationConfig := tables.Config{Logger: cfg.logger}
 
-	err := cfg.migrationSet.Migrate(ctx, tables.SQLite{}, db, tableConfig)
+	err := cfg.migrationSet.Migrate(ctx, tables.SQLite{}, db, migrationConfig)
 	if err != nil || !cfg.hasDelays {
 		return err
 	}
-	return cfg.migrationSet.Delayed().Migrate(ctx, tables.SQLite{}, db, tableConfig)
+	return cfg.migrationSet.Delayed().Migrate(ctx, tables.SQLite{}, db, migrationConfig)
 }
 
-func openSQLite(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
+func openSQLite(ctx context.Context, db *sql.DB, cfg tableConfig) (dialect, error) {
 	pool, err := drivers.PoolOf(ctx, db)
 	if err != nil {
 		return nil, err

@@ -15,7 +15,7 @@ type sqliteDelayed struct {
 	outbox *sqlite
 }
 
-func (s *sqlite) openDelayed(ctx context.Context, cfg config) (delayedTable, error) {
+func (s *sqlite) openDelayed(ctx context.Context, cfg tableConfig) (delayedTable, error) {
 	if _, err := migrations.FindOnSQLite(ctx, s.pool, cfg.migrationSet.Delayed()); err != nil {
 		return nil, err
 	}

@@ -74,7 +74,7 @@ func isKeyspaceSharded(ctx context.Context, db *sql.DB, tablePrefix string) (boo
 	return false, nil
 }
 
-func (vitess) openDelayed(context.Context, config) (delayedTable, error) {
+func (vitess) openDelayed(context.Context, tableConfig) (delayedTable, error) {
 	return nil, errDelaysOnVitess
 }
 
