@@ -4,6 +4,8 @@ import (
 	"context"
 	"database/sql"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
 // dialect runs the outbox's SQL on one kind of database.
@@ -62,6 +64,12 @@ type dialect interface {
 
 	// backlog measures the messages that are waiting.
 	backlog(ctx context.Context, q querier) (backlogStats, error)
+
+	// failureWriter returns the writer that saves why a message can't be published.
+	failureWriter() outboxes.FailureWriter
+
+	// failureSession runs that writer's statements in a transaction from transact.
+	failureSession(conn *sql.Conn) outboxes.Session
 }
 
 // leaseDialect manages the lease, which lets only one instance forward the table at a time.

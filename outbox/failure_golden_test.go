@@ -27,7 +27,7 @@ func TestGoldenFailure(t *testing.T) {
 			"idempotency_outbox where": {1},
 		})
 		f := server.NewFile()
-		writer := (&Outbox{dialect: d, table: d.tableName()}).failureWriter()
+		writer := d.failureWriter()
 
 		isSaved, err := writer.Update(t.Context(), unboundSession{server.DB}, &outboxes.Attempt{Number: 1})
 

@@ -12,7 +12,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
@@ -192,14 +191,15 @@ func (r *failureReporter) takePending() *outboxes.Attempt {
 
 // update runs [outboxes.FailureWriter.Update] in a transaction.
 func (r *failureReporter) update(ctx context.Context, attempt *outboxes.Attempt) (isSaved bool, err error) {
-	writer := r.outbox.failureWriter()
+	d := r.outbox.dialect
+	writer := d.failureWriter()
 
 	var updateErr error
-	err = r.outbox.dialect.transact(ctx, func(conn *sql.Conn) error {
+	err = d.transact(ctx, func(conn *sql.Conn) error {
 		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 		defer cancel()
 
-		isSaved, updateErr = writer.Update(ctx, failureSession{dialect: r.outbox.dialect, conn: conn}, attempt)
+		isSaved, updateErr = writer.Update(ctx, d.failureSession(conn), attempt)
 		if errors.Is(updateErr, outboxes.ErrNoFailureTable) {
 			// Failing the transaction would discard a healthy connection.
 			return nil
@@ -220,51 +220,4 @@ func (r *failureReporter) logOnce(ctx context.Context, err error) {
 
 	r.logger.Info("idempotency: outbox can't save the broker's error for the web UI and CLI; forwarding isn't affected",
 		watermill.LogFields{"table": r.outbox.table, "failure": err})
-}
-
-func (o *Outbox) failureWriter() outboxes.FailureWriter {
-	var kind tables.Dialect = tables.PostgreSQL{}
-	isSharded := false
-
-	switch d := o.dialect.(type) {
-	case mySQL:
-		kind = tables.MySQL{}
-	case vitess:
-		kind = d.session
-		isSharded = d.isSharded
-	case *sqlite:
-		kind = tables.SQLite{}
-	}
-	return outboxes.NewFailureWriter(kind, o.table, isSharded)
-}
-
-// failureSession is an [outboxes.Session] that follows the rules for statements described at [mySQL]
-// and [sqlite].
-type failureSession struct {
-	dialect dialect
-	conn    *sql.Conn
-}
-
-func (s failureSession) Exec(ctx context.Context, statement string, args ...any) error {
-	var err error
-	switch d := s.dialect.(type) {
-	case mySQL, vitess:
-		_, err = s.conn.ExecContext(ctx, tables.Bind(statement, args...))
-	case *sqlite:
-		err = d.execWrite(ctx, s.conn, statement, args...)
-	default:
-		_, err = s.conn.ExecContext(ctx, statement, args...)
-	}
-	return err
-}
-
-func (s failureSession) Query(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
-	switch s.dialect.(type) {
-	case mySQL, vitess:
-		return s.conn.QueryContext(ctx, tables.Bind(query, args...))
-	case *sqlite:
-		return s.conn.QueryContext(context.WithoutCancel(ctx), query, args...)
-	default:
-		return s.conn.QueryContext(ctx, query, args...)
-	}
 }
