@@ -12,13 +12,6 @@ const (
 	maxInsertBytes    = 1 << 20
 )
 
-// errTooLarge means that an INSERT wasn't sent, because it's too long for a MySQL server. Users see
-// it only for a single message, whose payload nearly doubles in size by being base64-encoded in the
-// envelope and again in the statement.
-var errTooLarge = errors.New(
-	"the message is larger than half of the server's max_allowed_packet, so it can't be stored; " +
-		"raise max_allowed_packet and restart your service")
-
 // chunkWriter groups messages into chunks that each take one INSERT statement.
 type chunkWriter struct {
 	insert func(chunk []encodedMessage) error

@@ -33,6 +33,17 @@ func InTx(ctx context.Context, tx any) context.Context {
 	return context.WithValue(ctx, txKey{}, tx)
 }
 
+// OnShard adds a shard key to a context from [InTx]. You need it only when you publish from outside
+// a handler in a sharded Vitess keyspace, since messages published by a handler use the event's
+// shard key. Pass the value that your transaction's rows are sharded by.
+//
+// Each message is stored on the same shard as its transaction, and a Vitess sequence keeps messages
+// in order, even across a shard split. Publishing needs that shard and the sequence to be
+// available. Forwarding pauses while any shard is down.
+func OnShard(ctx context.Context, key string) context.Context {
+	return withShardKey(ctx, key)
+}
+
 // txFinder returns the transaction in which to store a message that has the given context.
 type txFinder func(ctx context.Context) (any, error)
 

@@ -26,7 +26,7 @@ func (m mySQL) dryRun(ctx context.Context, locate, store dryRunStep) error {
 // dryRun only has to store a message, because Vitess has a single privilege for all writes. It sets
 // no isolation level, which Vitess would keep in the session after the transaction.
 func (v vitess) dryRun(ctx context.Context, locate, store dryRunStep) error {
-	return v.runAndRollBack(OnShard(ctx, dryRunShardKey), sql.LevelDefault, locate, store)
+	return v.runAndRollBack(withShardKey(ctx, dryRunShardKey), sql.LevelDefault, locate, store)
 }
 
 // dryRun doesn't store a message, since that would mean waiting for a running handler's write lock.

@@ -160,7 +160,7 @@ func mySQLBytes(data []byte) string {
 // runInsert runs an INSERT, unless it's too long for the server.
 func (m mySQL) runInsert(ctx context.Context, q querier, query string) error {
 	if len(query) > m.maxStatementBytes {
-		return invalidMessageError{err: errTooLarge}
+		return errTooLarge
 	}
 
 	return execute(ctx, q, query)

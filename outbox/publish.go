@@ -143,7 +143,7 @@ func reportStoreError(ctx context.Context, handler *handlerctx.Context, joinedEv
 
 	// These errors would recur on every attempt, and existing handlers may rely on committing
 	// despite them.
-	isPermanent := errors.As(err, new(invalidMessageError)) || errors.Is(err, idempotency.ErrNoTx)
+	isPermanent := isInvalidMessage(err) || errors.Is(err, idempotency.ErrNoTx)
 
 	// If the handler uses its own transactions, a retry would repeat whatever it has already
 	// committed.
@@ -165,7 +165,12 @@ func reportStoreError(ctx context.Context, handler *handlerctx.Context, joinedEv
 	}
 }
 
-// invalidMessageError marks an error caused by the message itself, such as its size or encoding, so
+// isInvalidMessage reports whether the message itself caused err, by its contents or its size.
+func isInvalidMessage(err error) bool {
+	return errors.As(err, new(invalidMessageError)) || errors.Is(err, errTooLarge)
+}
+
+// invalidMessageError marks an error caused by the message itself, such as its encoding, so
 // retrying can't help.
 type invalidMessageError struct {
 	err error

@@ -3,7 +3,6 @@ package outbox
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -253,7 +252,7 @@ func (p *Publisher) publishDirectly(topic string, messages []*message.Message) e
 
 	// A dead letter that can never be stored has to go out without its delay, or its event would be
 	// redelivered forever. A PoisonQueue publishes one message at a time.
-	isUnstorable := err != nil && errors.As(err, new(invalidMessageError))
+	isUnstorable := err != nil && isInvalidMessage(err)
 	if isUnstorable && len(messages) == 1 && isDeadLetterAfterHandler(messages[0].Context(), messages[0]) {
 		const text = "idempotency: outbox can't store a delayed dead letter, so it's being sent immediately"
 		logs.To(p.outbox.logger).Error(text, "table", p.outbox.table, "err", err)

@@ -3,12 +3,20 @@ package outbox
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
+
+// errTooLarge means that an INSERT wasn't sent, because it's too long for a MySQL server. Users see
+// it only for a single message, whose payload nearly doubles in size by being base64-encoded in the
+// envelope and again in the statement.
+var errTooLarge = errors.New(
+	"the message is larger than half of the server's max_allowed_packet, so it can't be stored; " +
+		"raise max_allowed_packet and restart your service")
 
 // querier is a [*sql.DB], [*sql.Conn] or [*sql.Tx].
 type querier interface {

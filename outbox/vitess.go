@@ -114,6 +114,26 @@ func (v vitess) shardKeyColumn(ctx context.Context) (extraColumn, error) {
 	return extraColumn{name: "shard_key", valueSQL: fmt.Sprintf("x'%x'", key)}, nil
 }
 
+// shardKeyContextKey is the context key for an explicit shard key. withShardKey sets it and
+// shardKeyFrom reads it. It can't be an argument because Watermill fixes the signature of Publish.
+type shardKeyContextKey struct{}
+
+// withShardKey returns a context in which Vitess stores messages on the shard of key.
+func withShardKey(ctx context.Context, key string) context.Context {
+	return context.WithValue(ctx, shardKeyContextKey{}, key)
+}
+
+// shardKeyFrom returns the shard key set by withShardKey, or else that of the event being handled.
+func shardKeyFrom(ctx context.Context) (string, bool) {
+	if key, ok := ctx.Value(shardKeyContextKey{}).(string); ok {
+		return key, true
+	}
+
+	// Outside a handler, the event ID is empty and so has no shard key.
+	event, _ := idempotency.KeyFromContext(ctx)
+	return tables.ShardKeyOf(event.EventID)
+}
+
 // locate always returns the zero location, because each shard has its own server.
 func (vitess) locate(context.Context, querier) (location, error) {
 	return location{}, nil
