@@ -18,7 +18,7 @@ var errNoTx = fmt.Errorf(
 )
 
 // txKey is the context key for a transaction that the user manages. InTx sets it and
-// userTx reads it. It can't be an argument because Watermill fixes the signature of
+// userOrHandlerTx reads it. It can't be an argument because Watermill fixes the signature of
 // Publish.
 type txKey struct{}
 
@@ -50,7 +50,7 @@ type txFinder func(ctx context.Context) (any, error)
 // userOrHandlerTx is the [txFinder] for an [Outbox]. It prefers a transaction from [InTx] to the
 // handler's transaction, even if the handler's was added to the context later.
 func userOrHandlerTx(ctx context.Context) (any, error) {
-	if tx := userTx(ctx); tx != nil {
+	if tx := ctx.Value(txKey{}); tx != nil {
 		return tx, nil
 	}
 	return handlerTx(ctx)
@@ -67,11 +67,6 @@ func innermostTx(ctx context.Context) (any, error) {
 
 	// A Publisher only gets here with a handler's context, so errNoTx's advice doesn't apply.
 	return idempotency.TxFromContext[any](ctx)
-}
-
-// userTx returns the transaction that was passed to [InTx], or nil.
-func userTx(ctx context.Context) any {
-	return ctx.Value(txKey{})
 }
 
 // handlerTx returns the handler's transaction, or errNoTx if there is none.

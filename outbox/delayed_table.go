@@ -79,3 +79,8 @@ func queryDelayedEntries(ctx context.Context, q querier, query string, args ...a
 	}
 	return queryAll(ctx, q, scan, query, args...)
 }
+
+// delayedRows returns the SQL that follows FROM to select the messages with the given IDs.
+func delayedRows(table delayedTable, ids []int64) string {
+	return table.tableName() + " where id in (" + joinInts(ids) + ")"
+}

@@ -178,7 +178,7 @@ func (f *forwarder) peek(ctx context.Context) {
 		return
 	}
 
-	hasMessages, err := f.outbox.hasMessages(ctx)
+	hasMessages, err := f.outbox.peek(ctx, f.outbox.dialect.peek)
 	switch {
 	case err != nil:
 		// A peek can be inconclusive, and it runs without the outbox's session settings, so its

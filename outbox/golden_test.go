@@ -152,9 +152,12 @@ func TestPeekDistrustsAReplicaOfMySQL(t *testing.T) {
 	for readOnly, want := range map[string]error{"0": nil, "OFF": nil, "1": errReplica, "ON": errReplica} {
 		server := goldentest.NewServer(t, "mysql")
 		server.Answer(goldentest.Answers{"@@read_only": {nil, true, readOnly}})
+		conn, err := server.DB.Conn(t.Context())
+		require.NoError(t, err)
 
-		_, err := (&Outbox{dialect: mySQL{serverPool: serverPool{db: server.DB}}}).hasMessages(t.Context())
+		_, err = mySQL{}.peek(t.Context(), conn)
 
 		require.Equal(t, want, err, readOnly)
+		require.NoError(t, conn.Close())
 	}
 }

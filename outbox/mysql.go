@@ -38,8 +38,8 @@ type mySQL struct {
 	// one makes it close the connection.
 	maxStatementBytes int
 
-	// hasMultiStatements is set if several statements can share a round trip.
-	hasMultiStatements bool
+	// server sends several statements in one round trip, if the connection allows it.
+	server tables.MySQL
 
 	// storeLocations maps a handlertx.StoreID to its [storeLocation].
 	storeLocations *sync.Map
@@ -62,11 +62,10 @@ func openMySQL(ctx context.Context, db *sql.DB, cfg tableConfig) (dialect, error
 		return v, nil
 	}
 
-	server, err := tables.ProbeMySQL(ctx, db, m.maxStatementBytes)
+	m.server, err = tables.ProbeMySQL(ctx, db, m.maxStatementBytes)
 	if err != nil {
 		return nil, err
 	}
-	m.hasMultiStatements = server.HasMultiStatements()
 	return m, nil
 }
 
@@ -205,8 +204,7 @@ func peekOnMySQL(ctx context.Context, conn *sql.Conn, table, aggregate string) (
 		return false, err
 	}
 
-	// Depending on the server, read_only is either a number or a word.
-	if readOnly != "0" && readOnly != "OFF" {
+	if tables.IsOn(readOnly) {
 		return false, errReplica
 	}
 	return value.Valid, nil

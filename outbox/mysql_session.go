@@ -3,7 +3,6 @@ package outbox
 import (
 	"context"
 	"database/sql"
-	"strings"
 )
 
 const (
@@ -37,25 +36,17 @@ func (m mySQL) transact(ctx context.Context, fn func(conn *sql.Conn) error) erro
 }
 
 func (m mySQL) begin(ctx context.Context, conn *sql.Conn) error {
-	return m.executeTogether(ctx, conn,
-		mySQLOverrideSettings,
-		"set transaction isolation level read committed",
-		"start transaction",
-	)
+	const statements = mySQLOverrideSettings + `;
+set transaction isolation level read committed;
+start transaction`
+
+	return execute(ctx, m.server.On(conn), statements)
 }
 
 func (m mySQL) commit(ctx context.Context, conn *sql.Conn) error {
-	return m.executeTogether(ctx, conn, mySQLCommit, mySQLRestoreSettings)
+	return execute(ctx, m.server.On(conn), mySQLCommit+";\n"+mySQLRestoreSettings)
 }
 
 func (mySQL) rollback(ctx context.Context, conn *sql.Conn) error {
 	return execute(ctx, conn, mySQLRollback, mySQLRestoreSettings)
-}
-
-// executeTogether is like [execute], but takes a single round trip if the connection allows it.
-func (m mySQL) executeTogether(ctx context.Context, conn *sql.Conn, statements ...string) error {
-	if m.hasMultiStatements {
-		return execute(ctx, conn, strings.Join(statements, ";\n"))
-	}
-	return execute(ctx, conn, statements...)
 }

@@ -12,9 +12,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
-	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
@@ -78,13 +76,13 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	}
 
 	if err := o.dialect.dryRun(ctx, o.refreshLocation, o.storeTestMessage); err != nil {
-		return nil, fmt.Errorf("outbox: New: %w", asSetupError(ctx, err))
+		return nil, fmt.Errorf("outbox: New: %w", tables.AsWriteSetupError(ctx, err))
 	}
 	if o.hasDelays() {
 		if err := o.delayed.dryRun(ctx, o.delayTestMessage); err != nil {
 			return nil, fmt.Errorf("outbox: New: can't use table %s, which WithDelays needs "+
 				"(check SELECT, INSERT and DELETE privileges): %w",
-				o.delayed.tableName(), asSetupError(ctx, err))
+				o.delayed.tableName(), tables.AsWriteSetupError(ctx, err))
 		}
 	}
 
@@ -165,15 +163,6 @@ func (o *Outbox) delayTestMessage(ctx context.Context, tx querier) error {
 	msg := message.NewMessageWithContext(InTx(ctx, tx), "", nil)
 	delay.Message(msg, delay.For(time.Hour))
 	return o.Publish(dryRunTopic, msg)
-}
-
-// asSetupError wraps the error of a startup check in [idempotency.ErrSetup], unless it's a temporary
-// failure, such as a read-only server during a failover.
-func asSetupError(ctx context.Context, err error) error {
-	if ctx.Err() != nil || sqlstate.Fault(err) == idempotency.FaultDatabase {
-		return err
-	}
-	return tables.AsSetupError(err)
 }
 
 func migrate(ctx context.Context, db *sql.DB, opts []Option) error {

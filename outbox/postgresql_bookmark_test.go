@@ -126,7 +126,7 @@ func TestBookmarkHidesNoMessage(t *testing.T) {
 
 			hide()
 
-			hasMessages, err := s.hasMessages(t.Context())
+			hasMessages, err := s.peek(t.Context(), s.pg.peek)
 			require.True(t, hasMessages || errors.Is(err, errStaleBookmark), "%s: %v", name, err)
 			require.Equal(t, 1, s.first(t), name)
 		}

@@ -43,9 +43,15 @@ func (p postgreSQL) delete(ctx context.Context, q querier, published []rowID) er
 
 // deleteRows deletes messages and returns how many of them still existed.
 func (p postgreSQL) deleteRows(ctx context.Context, q querier, ids []rowID) (int64, error) {
-	offsets, stamps := joinRowIDs(ids)
+	offsets := make([]int64, len(ids))
+	stamps := make([]int64, len(ids))
+	for i, id := range ids {
+		offsets[i] = id.offset
+		stamps[i] = id.stamp
+	}
+
 	run := func(query string) (int64, error) {
-		return tables.Affected(q.ExecContext(ctx, p.expand(query), offsets, stamps, p.table))
+		return tables.Affected(q.ExecContext(ctx, p.expand(query), joinInts(offsets), joinInts(stamps), p.table))
 	}
 
 	// Only a table that supports bookmarks is known to have a ctid that this role can use.

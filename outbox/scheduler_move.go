@@ -149,9 +149,9 @@ func (m *mover) rejection() error {
 		return nil
 	}
 
-	ids := joinInts(m.rejected[:min(len(m.rejected), maxLoggedRows)])
-	return fmt.Errorf("the outbox table rejected %d of the delayed messages (see %s where id in (%s)): %w",
-		len(m.rejected), m.outbox.delayed.tableName(), ids, m.firstCause)
+	rows := delayedRows(m.outbox.delayed, m.rejected[:min(len(m.rejected), maxLoggedRows)])
+	return fmt.Errorf("the outbox table rejected %d of the delayed messages (see %s): %w",
+		len(m.rejected), rows, m.firstCause)
 }
 
 // dueIDs returns the IDs of up to limit leading entries that are due and fit in one batch. The

@@ -116,11 +116,6 @@ func rollbackAndDiscard(ctx context.Context, s sessionDialect, conn *sql.Conn) {
 	drivers.Discard(conn)
 }
 
-// hasMessages reports whether any messages are waiting, without starting a transaction.
-func (o *Outbox) hasMessages(ctx context.Context) (bool, error) {
-	return o.peek(ctx, o.dialect.peek)
-}
-
 // peek runs query outside any transaction.
 func (o *Outbox) peek(ctx context.Context, query func(context.Context, *sql.Conn) (bool, error)) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, peekTimeout)

@@ -154,8 +154,8 @@ func (s *sqlite) load(ctx context.Context, q querier, offsets []int64) ([]stored
 
 func (s *sqlite) delete(ctx context.Context, q querier, published []rowID) error {
 	// The pairs alone wouldn't use the primary key.
-	offsets, _ := joinRowIDs(published)
-	query := "delete from {table} where id in (" + offsets + ") and (id, {stamp}) in (values " + joinRowIDPairs(published) + ")"
+	offsets, pairs := joinRowIDs(published)
+	query := "delete from {table} where id in (" + offsets + ") and (id, {stamp}) in (values " + pairs + ")"
 	if err := s.execWrite(ctx, q, query); err != nil {
 		return err
 	}

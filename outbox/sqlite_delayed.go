@@ -39,7 +39,7 @@ func (d sqliteDelayed) insertInOwnTx(ctx context.Context, conn *sql.Conn, messag
 func (d sqliteDelayed) buildInsert(messages []encodedMessage) (string, []any) {
 	args := make([]any, 0, 2*len(messages))
 	for _, msg := range messages {
-		args = append(args, msg.dueAt.UTC().Format("2006-01-02T15:04:05.000Z"), msg.envelope)
+		args = append(args, msg.dueAt.UTC().Format(tables.SQLiteTimeLayout), msg.envelope)
 	}
 
 	query := "insert into {delayed} (due_at, envelope) values (?, ?)" + strings.Repeat(", (?, ?)", len(messages)-1)
@@ -63,7 +63,7 @@ func (d sqliteDelayed) list(ctx context.Context, q querier, limit int) ([]delaye
 }
 
 func (d sqliteDelayed) move(ctx context.Context, q querier, ids []int64) (offsetRange, error) {
-	batch := d.expand("{delayed} where id in (" + joinInts(ids) + ")")
+	batch := delayedRows(d, ids)
 
 	copyQuery := "insert into {table} (envelope) select envelope from " + batch + " order by due_at, id"
 	if err := d.outbox.execWrite(ctx, q, copyQuery); err != nil {

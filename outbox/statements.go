@@ -78,26 +78,17 @@ func queryAll[T any](
 	return results, rows.Err()
 }
 
-// joinRowIDs returns the offsets and the stamps of ids as two comma-separated lists.
-func joinRowIDs(ids []rowID) (offsetList, stampList string) {
+// joinRowIDs returns the offsets of ids as a list such as "1,2", and each offset with its stamp as a
+// list such as "(1,70),(2,70)". Messages that are stored together can share a stamp, so a separate
+// list of stamps could also match a new message that reuses an offset.
+func joinRowIDs(ids []rowID) (offsetList, pairList string) {
 	offsets := make([]int64, len(ids))
-	stamps := make([]int64, len(ids))
-	for i, id := range ids {
-		offsets[i] = id.offset
-		stamps[i] = id.stamp
-	}
-	return joinInts(offsets), joinInts(stamps)
-}
-
-// joinRowIDPairs returns the offset and stamp of each ID as a list such as "(1,70),(2,70)".
-// Messages that are stored together can share a stamp, so two separate lists could also match a new
-// message that reuses an offset.
-func joinRowIDPairs(ids []rowID) string {
 	pairs := make([]string, len(ids))
 	for i, id := range ids {
+		offsets[i] = id.offset
 		pairs[i] = fmt.Sprintf("(%d,%d)", id.offset, id.stamp)
 	}
-	return strings.Join(pairs, ",")
+	return joinInts(offsets), strings.Join(pairs, ",")
 }
 
 // joinInts formats numbers as a comma-separated list, such as "1,2,3".

@@ -223,8 +223,8 @@ func (v vitess) delete(ctx context.Context, q querier, published []rowID) error 
 	const query = `delete /*+ index(%s primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from {table} where %s`
 
 	unqualifiedTable := strings.TrimPrefix(v.table, v.schema)
-	offsets, _ := joinRowIDs(published)
-	isPublished := fmt.Sprintf("id in (%s) and (id, %s) in (%s)", offsets, outboxes.MySQLStamp, joinRowIDPairs(published))
+	offsets, pairs := joinRowIDs(published)
+	isPublished := fmt.Sprintf("id in (%s) and (id, %s) in (%s)", offsets, outboxes.MySQLStamp, pairs)
 
 	if err := execute(ctx, q, v.expand(query, unqualifiedTable, isPublished)); err != nil {
 		return err

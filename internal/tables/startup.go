@@ -24,6 +24,15 @@ func AsSetupError(err error) error {
 	return fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
 }
 
+// AsWriteSetupError is [AsSetupError] for a check that can't succeed without the primary server. It
+// also takes a read-only server for a temporary failure, as it is during a failover.
+func AsWriteSetupError(ctx context.Context, err error) error {
+	if ctx.Err() != nil || sqlstate.Fault(err) == idempotency.FaultDatabase {
+		return err
+	}
+	return AsSetupError(err)
+}
+
 // TryOptional runs a startup step that the service can do without, and repeats it once after a
 // temporary failure. If the error wraps [ErrUnavailable], the caller should fail rather than turn a
 // feature off until the next restart. Any other error means that the step doesn't work here.
