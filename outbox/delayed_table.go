@@ -6,6 +6,12 @@ import (
 	"time"
 )
 
+// dueCheckInterval is how often a scheduler looks for messages, and also how far it looks ahead.
+const (
+	dueCheckSeconds  = 1
+	dueCheckInterval = dueCheckSeconds * time.Second
+)
+
 // delayedTable runs the SQL for the table in which messages wait until they're due.
 //
 // A due time comes from the clock of the instance that publishes, but any instance may have to act

@@ -8,6 +8,24 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
+const (
+	// txPollInterval is how often an idle forwarder polls in a transaction instead of peeking. A
+	// peek could return stale results forever, for example on a connection that the service has
+	// returned to the pool with a transaction still open.
+	txPollInterval = 10 * time.Second
+
+	// leaseDuration is how long other instances wait for one that has crashed or whose publisher
+	// hangs.
+	leaseDuration = 10 * time.Second
+)
+
+// These limits apply to each batch, whose messages are all in memory at once. A message larger than
+// maxBatchBytes gets a batch to itself.
+const (
+	maxBatchMessages = 100
+	maxBatchBytes    = 8 << 20
+)
+
 // dialect runs the outbox's SQL on one kind of database.
 //
 // Messages are ordered by their offset, the auto-incrementing number that each row gets when it's
@@ -99,12 +117,6 @@ type leaseDialect interface {
 // noOwner is an ID that never holds the lease, since offsets are positive and owner IDs are
 // negative.
 const noOwner = 0
-
-// backlogStats holds the number of waiting messages and the age of the oldest.
-type backlogStats struct {
-	messages   int
-	ageSeconds float64
-}
 
 // nextBatchOffsets returns the offsets of the messages in the next batch, ignoring any above
 // maxOffset.

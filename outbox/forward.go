@@ -27,15 +27,6 @@ const (
 
 	// retryInterval is the delay after a failure.
 	retryInterval = time.Second
-
-	// txPollInterval is how often an idle forwarder polls in a transaction instead of peeking. A
-	// peek could return stale results forever, for example on a connection that the service has
-	// returned to the pool with a transaction still open.
-	txPollInterval = 10 * time.Second
-
-	// leaseDuration is how long other instances wait for one that has crashed or whose publisher
-	// hangs.
-	leaseDuration = 10 * time.Second
 )
 
 // errPublisherHung is logged while a call to the broker's publisher is overdue.

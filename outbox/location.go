@@ -20,19 +20,6 @@ const locationCheckTimeout = time.Minute
 // locationRetryInterval is how long that check waits after a temporary database failure.
 const locationRetryInterval = time.Second
 
-// location identifies a database, so that outbox tables with the same name can be told apart.
-//
-// Messages are stored in the caller's transaction, which may belong to a different database than
-// the outbox's pool. Comparing locations reveals messages that nothing in this process will
-// forward.
-type location struct {
-	// server may change when the server restarts or fails over.
-	server string
-
-	// database is empty on MySQL, where it's part of the table's name instead.
-	database string
-}
-
 // checkLocation logs an error if messages were stored in another database that this process doesn't
 // forward. It checks each location once, and only logs because another process may forward that
 // table.

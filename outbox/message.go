@@ -17,44 +17,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
-// rowID identifies a message in the table. The offset alone isn't enough, because offsets repeat if
-// the table is truncated, or its sequence falls behind in a failover. The stamp is computed from
-// the row's columns and tells such messages apart. See [outboxes.PostgreSQLStamp].
-type rowID struct {
-	offset int64
-	stamp  int64
-}
-
-// storedMessage is a message that has been read from the table.
-type storedMessage struct {
-	rowID
-
-	// envelope is an [outboxes.Envelope] encoded as JSON.
-	envelope []byte
-}
-
-// exists is false for the zero value, which stands for a message that wasn't found in the table.
-func (m storedMessage) exists() bool {
-	return m.offset != 0
-}
-
-// entry describes a stored message without keeping its contents in memory.
-type entry struct {
-	rowID
-
-	// size is the length of the message's envelope in bytes.
-	size int
-}
-
-// encodedMessage is a message that's ready to be stored.
-type encodedMessage struct {
-	// envelope is an [outboxes.Envelope] encoded as JSON.
-	envelope []byte
-
-	// dueAt is a whole second on this process's clock, or zero if the message isn't delayed.
-	dueAt time.Time
-}
-
 // encodeMessage validates and encodes msg. It gives msg a UUID if it has none.
 func (o *Outbox) encodeMessage(topic string, msg *message.Message, dueAt time.Time) (encodedMessage, error) {
 	if topic == "" {
@@ -110,26 +72,4 @@ func decodeMessage(stored storedMessage) (topic string, msg *message.Message, er
 	msg = message.NewMessage(envelope.UUID, envelope.Payload)
 	msg.Metadata = envelope.Metadata
 	return envelope.Topic, msg, nil
-}
-
-// entriesWithin returns as many leading entries as fit within both limits. The first entry is
-// exempt from maxBytes, or an oversized message would never be forwarded.
-func entriesWithin(entries []entry, maxMessages, maxBytes int) []entry {
-	totalBytes := 0
-	for i, e := range entries {
-		totalBytes += e.size
-		isTooLarge := i > 0 && totalBytes > maxBytes
-		if i == maxMessages || isTooLarge {
-			return entries[:i]
-		}
-	}
-	return entries
-}
-
-func offsetsOf(entries []entry) []int64 {
-	offsets := make([]int64, len(entries))
-	for i, e := range entries {
-		offsets[i] = e.offset
-	}
-	return offsets
 }

@@ -16,8 +16,14 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// dryRunTopic is the topic of the test message, which is never committed.
-const dryRunTopic = "rehearsal"
+const (
+	// dryRunTopic is the topic of the test message, which is never committed.
+	dryRunTopic = "rehearsal"
+
+	// peekTimeout keeps a peek from waiting forever on a locked table. Transactions set a lock
+	// timeout in the session instead.
+	peekTimeout = 5 * time.Second
+)
 
 // Outbox is a [message.Publisher] that stores messages but doesn't forward them. Most services
 // should use a [Publisher] instead. Publish through an Outbox only if:
@@ -171,4 +177,33 @@ func migrate(ctx context.Context, db *sql.DB, opts []Option) error {
 		return err
 	}
 	return migrateTable(ctx, db, cfg.table)
+}
+
+// queryInTx runs query with [dialect.transact], and returns its result if the transaction succeeds.
+func queryInTx[T any](ctx context.Context, o *Outbox, query func(context.Context, querier) (T, error)) (T, error) {
+	var result T
+	err := o.dialect.transact(ctx, func(conn *sql.Conn) error {
+		var err error
+		result, err = query(ctx, conn)
+		return err
+	})
+	if err != nil {
+		var zero T
+		return zero, err
+	}
+	return result, nil
+}
+
+// peek runs query outside any transaction.
+func (o *Outbox) peek(ctx context.Context, query func(context.Context, *sql.Conn) (bool, error)) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
+	defer cancel()
+
+	conn, err := o.dialect.peekConn(ctx)
+	if err != nil {
+		return false, err
+	}
+	defer func() { _ = conn.Close() }()
+
+	return query(ctx, conn)
 }

@@ -7,12 +7,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// dueCheckInterval is how often a scheduler looks for messages, and also how far it looks ahead.
-const (
-	dueCheckSeconds  = 1
-	dueCheckInterval = dueCheckSeconds * time.Second
-)
-
 // scheduler moves delayed messages to the outbox when they're due.
 //
 // Each move is a single transaction, so a message is always in exactly one of the two tables. The

@@ -10,13 +10,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
-// These limits apply to each batch, whose messages are all in memory at once. A message larger than
-// maxBatchBytes gets a batch to itself.
-const (
-	maxBatchMessages = 100
-	maxBatchBytes    = 8 << 20
-)
-
 // While a call to the publisher is pending, the lease is renewed every renewalInterval, up to
 // maxRenewals times.
 const (

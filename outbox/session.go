@@ -10,15 +10,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 )
 
-const (
-	// rollbackTimeout limits the rollback of a failed transaction, which runs even if the caller's
-	// context has been canceled.
-	rollbackTimeout = time.Second
-
-	// peekTimeout keeps a peek from waiting forever on a locked table. Transactions set a lock
-	// timeout in the session instead.
-	peekTimeout = 5 * time.Second
-)
+// rollbackTimeout limits the rollback of a failed transaction, which runs even if the caller's
+// context has been canceled.
+const rollbackTimeout = time.Second
 
 // errReplica means that a peek ran on a replica, so its result may be stale. A failover can leave a
 // connection on a replica, and some proxies send queries there when they're not in a transaction.
@@ -60,21 +54,6 @@ func (p serverPool) transactWith(ctx context.Context, s sessionDialect, fn func(
 	return nil
 }
 
-// queryInTx runs query with [dialect.transact], and returns its result if the transaction succeeds.
-func queryInTx[T any](ctx context.Context, o *Outbox, query func(context.Context, querier) (T, error)) (T, error) {
-	var result T
-	err := o.dialect.transact(ctx, func(conn *sql.Conn) error {
-		var err error
-		result, err = query(ctx, conn)
-		return err
-	})
-	if err != nil {
-		var zero T
-		return zero, err
-	}
-	return result, nil
-}
-
 // connect takes a connection from the pool.
 func (p serverPool) connect(ctx context.Context) (*sql.Conn, error) {
 	conn, err := p.db.Conn(ctx)
@@ -114,18 +93,4 @@ func rollbackAndDiscard(ctx context.Context, s sessionDialect, conn *sql.Conn) {
 	// the service's next statements would join the open transaction.
 	_ = s.rollback(ctx, conn)
 	drivers.Discard(conn)
-}
-
-// peek runs query outside any transaction.
-func (o *Outbox) peek(ctx context.Context, query func(context.Context, *sql.Conn) (bool, error)) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
-	defer cancel()
-
-	conn, err := o.dialect.peekConn(ctx)
-	if err != nil {
-		return false, err
-	}
-	defer func() { _ = conn.Close() }()
-
-	return query(ctx, conn)
 }
