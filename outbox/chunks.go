@@ -3,6 +3,8 @@ package outbox
 import (
 	"errors"
 	"slices"
+
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // These limits apply to each INSERT statement. A message larger than maxInsertBytes is inserted on
@@ -14,15 +16,15 @@ const (
 
 // chunkWriter groups messages into chunks that each take one INSERT statement.
 type chunkWriter struct {
-	insert func(chunk []encodedMessage) error
+	insert func(chunk []dialect.EncodedMessage) error
 
-	chunk []encodedMessage
+	chunk []dialect.EncodedMessage
 	bytes int
 }
 
 // add appends msg to the current chunk, inserting that chunk first if it's full.
-func (w *chunkWriter) add(msg encodedMessage) error {
-	hasRoom := len(w.chunk) < maxInsertMessages && w.bytes+len(msg.envelope) <= maxInsertBytes
+func (w *chunkWriter) add(msg dialect.EncodedMessage) error {
+	hasRoom := len(w.chunk) < maxInsertMessages && w.bytes+len(msg.Envelope) <= maxInsertBytes
 	if !hasRoom {
 		if err := w.flush(); err != nil {
 			return err
@@ -30,7 +32,7 @@ func (w *chunkWriter) add(msg encodedMessage) error {
 	}
 
 	w.chunk = append(w.chunk, msg)
-	w.bytes += len(msg.envelope)
+	w.bytes += len(msg.Envelope)
 	return nil
 }
 
@@ -45,7 +47,7 @@ func (w *chunkWriter) flush() error {
 	w.bytes = 0
 
 	err := w.insert(chunk)
-	if !errors.Is(err, errTooLarge) || len(chunk) == 1 {
+	if !errors.Is(err, dialect.ErrTooLarge) || len(chunk) == 1 {
 		return err
 	}
 

@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 func TestChunksCountMessagesAndBytes(t *testing.T) {
@@ -16,13 +18,13 @@ func TestChunksCountMessagesAndBytes(t *testing.T) {
 		{[]int{3 * half, 1, 1, 3 * half}, []int{1, 2, 1}},
 	} {
 		var got []int
-		chunks := chunkWriter{insert: func(chunk []encodedMessage) error {
+		chunks := chunkWriter{insert: func(chunk []dialect.EncodedMessage) error {
 			got = append(got, len(chunk))
 			return nil
 		}}
 
 		for _, size := range test.sizes {
-			require.NoError(t, chunks.add(encodedMessage{envelope: make([]byte, size)}))
+			require.NoError(t, chunks.add(dialect.EncodedMessage{Envelope: make([]byte, size)}))
 		}
 		require.NoError(t, chunks.flush())
 

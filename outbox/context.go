@@ -7,6 +7,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // errNoTx is [idempotency.ErrNoTx] with advice for the outbox, where the usual mistake is to
@@ -41,7 +42,7 @@ func InTx(ctx context.Context, tx any) context.Context {
 // in order, even across a shard split. Publishing needs that shard and the sequence to be
 // available. Forwarding pauses while any shard is down.
 func OnShard(ctx context.Context, key string) context.Context {
-	return withShardKey(ctx, key)
+	return dialect.WithShardKey(ctx, key)
 }
 
 // txFinder returns the transaction in which to store a message that has the given context.

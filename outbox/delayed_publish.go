@@ -11,6 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // ownTxTimeout limits the wait to store a delayed message that has no transaction. The message may
@@ -61,7 +62,7 @@ func (o *Outbox) checkDelay(topic string, msg *message.Message) (time.Time, erro
 // wait, and encodes the latter.
 func (o *Outbox) splitByDelay(
 	topic string, messages []*message.Message,
-) (immediate []*message.Message, delayed []encodedMessage, err error) {
+) (immediate []*message.Message, delayed []dialect.EncodedMessage, err error) {
 	if !o.hasDelays() {
 		return messages, nil, nil
 	}
@@ -87,15 +88,15 @@ func (o *Outbox) splitByDelay(
 }
 
 // storeInOwnTx stores delayed messages that don't belong to any of the caller's transactions.
-func (o *Outbox) storeInOwnTx(ctx context.Context, messages []encodedMessage) error {
+func (o *Outbox) storeInOwnTx(ctx context.Context, messages []dialect.EncodedMessage) error {
 	ctx, cancelGrace := withShutdownGrace(outsideHandler(ctx))
 	defer cancelGrace()
 	ctx, cancelTimeout := context.WithTimeout(ctx, ownTxTimeout)
 	defer cancelTimeout()
 
-	err := o.dialect.transact(ctx, func(conn *sql.Conn) error {
-		chunks := chunkWriter{insert: func(chunk []encodedMessage) error {
-			return o.delayed.insertInOwnTx(ctx, conn, chunk)
+	err := o.dialect.Transact(ctx, func(conn *sql.Conn) error {
+		chunks := chunkWriter{insert: func(chunk []dialect.EncodedMessage) error {
+			return o.delayed.InsertInOwnTx(ctx, conn, chunk)
 		}}
 
 		for _, msg := range messages {
@@ -113,10 +114,10 @@ func (o *Outbox) storeInOwnTx(ctx context.Context, messages []encodedMessage) er
 }
 
 // insertDelayed stores delayed messages in tx with a single INSERT statement.
-func (o *Outbox) insertDelayed(ctx context.Context, tx any, messages []encodedMessage) error {
-	loc, err := o.delayed.insert(ctx, tx, messages)
+func (o *Outbox) insertDelayed(ctx context.Context, tx any, messages []dialect.EncodedMessage) error {
+	loc, err := o.delayed.Insert(ctx, tx, messages)
 	if err != nil {
-		return fmt.Errorf("insert delayed message into %s: %w", o.delayed.tableName(), err)
+		return fmt.Errorf("insert delayed message into %s: %w", o.delayed.TableName(), err)
 	}
 
 	o.checkLocation(ctx, loc)

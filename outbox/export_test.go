@@ -1,6 +1,10 @@
 package outbox
 
-import "context"
+import (
+	"context"
+
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
+)
 
 // These times let tests act at the same moment as a forwarder, or wait until it logs.
 const (
@@ -16,4 +20,6 @@ func (o *Outbox) Covers(ctx context.Context, other *Outbox) (bool, error) {
 }
 
 // ForgetServer leaves the outbox as a failover does.
-func (o *Outbox) ForgetServer() { o.location.Store(&location{"former", o.location.Load().database}) }
+func (o *Outbox) ForgetServer() {
+	o.location.Store(&dialect.Location{Server: "former", Database: o.location.Load().Database})
+}

@@ -192,14 +192,14 @@ func (r *failureReporter) takePending() *outboxes.Attempt {
 // update runs [outboxes.FailureWriter.Update] in a transaction.
 func (r *failureReporter) update(ctx context.Context, attempt *outboxes.Attempt) (isSaved bool, err error) {
 	d := r.outbox.dialect
-	writer := d.failureWriter()
+	writer := d.FailureWriter()
 
 	var updateErr error
-	err = d.transact(ctx, func(conn *sql.Conn) error {
+	err = d.Transact(ctx, func(conn *sql.Conn) error {
 		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 		defer cancel()
 
-		isSaved, updateErr = writer.Update(ctx, d.failureSession(conn), attempt)
+		isSaved, updateErr = writer.Update(ctx, d.FailureSession(conn), attempt)
 		if errors.Is(updateErr, outboxes.ErrNoFailureTable) {
 			// Failing the transaction would discard a healthy connection.
 			return nil

@@ -16,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 const (
@@ -88,7 +89,7 @@ type forwarder struct {
 	drainOffset int64
 
 	// published lists the messages that the broker has accepted but that haven't been deleted yet.
-	published []rowID
+	published []dialect.RowID
 
 	// tableState is the result of the latest poll.
 	tableState tableState
@@ -132,7 +133,7 @@ func newForwarder(
 		databaseFailures:  failureTracker{log: log, text: databaseFailureText},
 		brokerFailures:    failureTracker{log: log, text: brokerText, reporter: newFailureReporter(o, logger)},
 		publishGrace:      publishGrace,
-		nextTxPollAt:      time.Now().Add(txPollInterval),
+		nextTxPollAt:      time.Now().Add(dialect.TxPollInterval),
 	}
 }
 
@@ -163,13 +164,13 @@ func (f *forwarder) forward(ctx context.Context) {
 func (f *forwarder) peek(ctx context.Context) {
 	if time.Now().After(f.nextTxPollAt) {
 		f.tableState = tableUnknown
-		f.nextTxPollAt = time.Now().Add(txPollInterval)
+		f.nextTxPollAt = time.Now().Add(dialect.TxPollInterval)
 	}
 	if f.tableState == tableUnknown {
 		return
 	}
 
-	hasMessages, err := f.outbox.peek(ctx, f.outbox.dialect.peek)
+	hasMessages, err := f.outbox.peek(ctx, f.outbox.dialect.Peek)
 	switch {
 	case err != nil:
 		// A peek can be inconclusive, and it runs without the outbox's session settings, so its
@@ -185,9 +186,9 @@ func (f *forwarder) peek(ctx context.Context) {
 
 // deletePublishedThen deletes the published messages and then calls fn, all in one transaction.
 func (f *forwarder) deletePublishedThen(ctx context.Context, fn func(conn *sql.Conn) error) error {
-	err := f.outbox.dialect.transact(ctx, func(conn *sql.Conn) error {
+	err := f.outbox.dialect.Transact(ctx, func(conn *sql.Conn) error {
 		if len(f.published) > 0 {
-			if err := f.outbox.dialect.delete(ctx, conn, f.published); err != nil {
+			if err := f.outbox.dialect.Delete(ctx, conn, f.published); err != nil {
 				return err
 			}
 		}

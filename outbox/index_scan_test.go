@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // The first walk misses a message on its second page, but sees the later ones.
@@ -13,7 +15,7 @@ func TestScanAddsNothingBehindASkippedMessage(t *testing.T) {
 	const missed = pageSize + 5
 	idx, table := newIndex(), listed{}.plus(pageSize+10, 1)
 	table.walk(t, &idx)
-	idx.skippedBefore.remove(rowID{offset: missed})
+	idx.skippedBefore.remove(dialect.RowID{Offset: missed})
 
 	table.walk(t, &idx)
 	require.Equal(t, missed-1, idx.indexed.count)
@@ -47,14 +49,14 @@ func TestScanDoesNotEndBeforeAnIndexedMessage(t *testing.T) {
 
 	table.walk(t, &idx)
 
-	require.True(t, idx.indexed.has(rowID{offset: backlog}))
+	require.True(t, idx.indexed.has(dialect.RowID{Offset: backlog}))
 }
 
 func TestScanAddsAllLargeMessagesAheadOfASkippedOne(t *testing.T) {
 	t.Parallel()
-	idx, table := newIndex(), listed{}.plus(20, maxBatchBytes)
+	idx, table := newIndex(), listed{}.plus(20, dialect.MaxBatchBytes)
 	table.walk(t, &idx)
-	idx.skippedBefore.remove(rowID{offset: 11})
+	idx.skippedBefore.remove(dialect.RowID{Offset: 11})
 
 	table.walk(t, &idx)
 
@@ -74,14 +76,14 @@ func TestScanDoesNotStartOverIfTheIndexIsFull(t *testing.T) {
 
 // listed is a table in memory.
 type listed struct {
-	dialect
-	entries []entry
+	dialect.Dialect
+	entries []dialect.Entry
 }
 
 // plus returns the table with count more messages of the given size.
 func (l listed) plus(count, size int) listed {
 	for range count {
-		l.entries = append(l.entries, entry{rowID{offset: int64(len(l.entries) + 1)}, size})
+		l.entries = append(l.entries, dialect.Entry{RowID: dialect.RowID{Offset: int64(len(l.entries) + 1)}, Size: size})
 	}
 	return l
 }
@@ -89,30 +91,30 @@ func (l listed) plus(count, size int) listed {
 // walk advances the scan until it ends or starts over. All messages have the same ordering key.
 func (l listed) walk(t *testing.T, idx *index) {
 	t.Helper()
-	waiting := allOffsets()
-	waiting.last.Int64 = l.entries[len(l.entries)-1].offset
+	var waiting dialect.OffsetRange
+	waiting.Last.Int64 = l.entries[len(l.entries)-1].Offset
 
 	for {
 		step, err := idx.readStep(t.Context(), l, nil, waiting)
 		require.NoError(t, err)
-		idx.applyStep(step, func(storedMessage) uint64 { return 1 })
+		idx.applyStep(step, func(dialect.Message) uint64 { return 1 })
 		if idx.scan.after == 0 {
 			return
 		}
 	}
 }
 
-func (l listed) list(_ context.Context, _ querier, after, last int64, limit int) ([]entry, error) {
+func (l listed) List(_ context.Context, _ dialect.Querier, after, last int64, limit int) ([]dialect.Entry, error) {
 	// The offsets are consecutive.
-	first := l.entries[0].offset
+	first := l.entries[0].Offset
 	inRange := l.entries[max(after+1-first, 0) : last+1-first]
 	return inRange[:min(limit, len(inRange))], nil
 }
 
-func (listed) load(_ context.Context, _ querier, offsets []int64) ([]storedMessage, error) {
-	messages := make([]storedMessage, len(offsets))
+func (listed) Load(_ context.Context, _ dialect.Querier, offsets []int64) ([]dialect.Message, error) {
+	messages := make([]dialect.Message, len(offsets))
 	for i, offset := range offsets {
-		messages[i].offset = offset
+		messages[i].Offset = offset
 	}
 	return messages, nil
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // unknownKeyHash stands in for the hash of an ordering key that can't be computed.
@@ -159,7 +160,7 @@ func (f *keyedForwarder) pollAndStartRuns(ctx, graceCtx context.Context) (bool, 
 
 // hashOrderingKey returns the hash of a message's ordering key. It returns unknownKeyHash if the
 // message is corrupt or the user's function panics, so all such messages share one queue.
-func (f *keyedForwarder) hashOrderingKey(stored storedMessage) (hash uint64) {
+func (f *keyedForwarder) hashOrderingKey(stored dialect.Message) (hash uint64) {
 	topic, msg, err := decodeMessage(stored)
 	if err != nil {
 		// The run that tries to publish the message will report the error.

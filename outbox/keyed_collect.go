@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 var errAllRunsHang = fmt.Errorf(
@@ -38,10 +40,10 @@ func (f *keyedForwarder) collectRuns() {
 // deletion.
 func (f *keyedForwarder) collectCompleted(r *run) {
 	for r.collected < r.completed.Load() {
-		if stored := r.messages[r.collected]; stored.exists() {
-			f.published = append(f.published, stored.rowID)
+		if stored := r.messages[r.collected]; stored.Exists() {
+			f.published = append(f.published, stored.RowID)
 		}
-		f.index.removeFirst(r.queue, r.entries[r.collected].rowID)
+		f.index.removeFirst(r.queue, r.entries[r.collected].RowID)
 		r.collected++
 	}
 }
@@ -65,14 +67,14 @@ func (f *keyedForwarder) finishRun(r *run) {
 func (f *keyedForwarder) reportIfHung(r *run) {
 	hasPendingMessage := int(r.collected) < len(r.entries)
 	if !r.isAbandoned() && r.isOverdue() && hasPendingMessage {
-		f.recordPublishFailure(messageError{offset: r.entries[r.collected].offset, err: errPublisherHung})
+		f.recordPublishFailure(messageError{offset: r.entries[r.collected].Offset, err: errPublisherHung})
 	}
 }
 
 // checkBrokerHealth records a failure if hung calls have used up all the runs, and a recovery once
 // no ordering key is hanging or being retried.
 func (f *keyedForwarder) checkBrokerHealth() {
-	allRunsHang := len(f.runs) == maxRuns && time.Since(f.lastRunStart()) >= leaseDuration
+	allRunsHang := len(f.runs) == maxRuns && time.Since(f.lastRunStart()) >= dialect.LeaseDuration
 	if allRunsHang {
 		f.recordPublishFailure(errAllRunsHang)
 		return

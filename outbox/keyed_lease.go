@@ -4,24 +4,26 @@ import (
 	"context"
 	"database/sql"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // updateLease tries to take or renew the lease, and returns the range of the waiting messages. If
 // the table is empty or another instance has taken over, it releases any lease left from an earlier
 // poll and returns an empty range.
-func (f *keyedForwarder) updateLease(ctx context.Context, conn *sql.Conn) (offsetRange, error) {
+func (f *keyedForwarder) updateLease(ctx context.Context, conn *sql.Conn) (dialect.OffsetRange, error) {
 	if f.tableState == tableHasMessages {
-		waiting, err := f.outbox.dialect.acquireOrRenewLease(ctx, conn, f.owner)
-		if err != nil || !waiting.isEmpty() {
+		waiting, err := f.outbox.dialect.AcquireOrRenewLease(ctx, conn, f.owner)
+		if err != nil || !waiting.IsEmpty() {
 			return waiting, err
 		}
 	}
 
 	hadLease := f.hasLease()
 	if hadLease {
-		return offsetRange{}, f.outbox.dialect.releaseLease(ctx, conn, f.owner)
+		return dialect.OffsetRange{}, f.outbox.dialect.ReleaseLease(ctx, conn, f.owner)
 	}
-	return offsetRange{}, nil
+	return dialect.OffsetRange{}, nil
 }
 
 // hasLease reports whether this instance had the lease after its last successful poll and hasn't
@@ -67,7 +69,7 @@ func (f *keyedForwarder) shouldYield() bool {
 	if f.publisherSeemsBroken() {
 		return leaseAge >= retryInterval
 	}
-	return leaseAge >= leaseDuration
+	return leaseAge >= dialect.LeaseDuration
 }
 
 // publisherSeemsBroken reports whether there have only been failures since this instance last took
@@ -109,7 +111,7 @@ func (f *keyedForwarder) stepDown(ctx context.Context) {
 // transaction, so that the next holder doesn't publish them again.
 func (f *keyedForwarder) deletePublishedAndRelease(ctx context.Context) error {
 	err := f.deletePublishedThen(ctx, func(conn *sql.Conn) error {
-		return f.outbox.dialect.releaseLease(ctx, conn, f.owner)
+		return f.outbox.dialect.ReleaseLease(ctx, conn, f.owner)
 	})
 	if err != nil {
 		return err

@@ -3,6 +3,8 @@ package outbox
 import (
 	"context"
 	"database/sql"
+
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // pollPlan is what a [keyedForwarder] wants from a poll. It's decided before the transaction
@@ -76,7 +78,7 @@ func (f *keyedForwarder) poll(ctx context.Context, isPass bool) (pollResult, err
 // executePlan tries to take or renew the lease and, if that succeeds, reads what the plan asks for.
 func (f *keyedForwarder) executePlan(ctx context.Context, conn *sql.Conn, plan pollPlan) (pollResult, error) {
 	if plan.needsFirstOffset {
-		first, err := f.outbox.dialect.firstOffset(ctx, conn)
+		first, err := f.outbox.dialect.FirstOffset(ctx, conn)
 		if err != nil {
 			return pollResult{}, err
 		}
@@ -84,7 +86,7 @@ func (f *keyedForwarder) executePlan(ctx context.Context, conn *sql.Conn, plan p
 	}
 
 	waiting, err := f.updateLease(ctx, conn)
-	if err != nil || waiting.isEmpty() {
+	if err != nil || waiting.IsEmpty() {
 		return pollResult{}, err
 	}
 
@@ -106,13 +108,13 @@ func (f *keyedForwarder) executePlan(ctx context.Context, conn *sql.Conn, plan p
 func (f *keyedForwarder) loadRuns(ctx context.Context, conn *sql.Conn, runs []*run) error {
 	var offsets []int64
 	for _, r := range runs {
-		offsets = append(offsets, offsetsOf(r.entries)...)
+		offsets = append(offsets, dialect.OffsetsOf(r.entries)...)
 	}
 	if len(offsets) == 0 {
 		return nil
 	}
 
-	messages, err := f.outbox.dialect.load(ctx, conn, offsets)
+	messages, err := f.outbox.dialect.Load(ctx, conn, offsets)
 	if err != nil {
 		return err
 	}

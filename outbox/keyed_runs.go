@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 const (
@@ -16,7 +17,7 @@ const (
 	// maxRunMessages and maxRunBytes limit the size of a run. A message over maxRunBytes counts as
 	// large, and gets a run to itself.
 	maxRunMessages = 16
-	maxRunBytes    = maxBatchBytes / maxRuns
+	maxRunBytes    = dialect.MaxBatchBytes / maxRuns
 
 	// maxLargeBytes is the memory budget shared by runs of large messages. It's separate so that a
 	// large message that hangs doesn't take memory away from small ones.
@@ -32,11 +33,11 @@ const (
 // [keyedForwarder]'s main loop collects.
 type run struct {
 	queue   *keyQueue
-	entries []entry
+	entries []dialect.Entry
 
 	// messages has an element for each entry. It's the zero value if that message has been deleted
 	// since it was indexed.
-	messages []storedMessage
+	messages []dialect.Message
 
 	// largeBytes is the run's share of maxLargeBytes, which is zero if its messages are small.
 	largeBytes int
@@ -58,18 +59,18 @@ type run struct {
 
 // setMessages gives each run its messages from those that a poll has loaded, and reports whether
 // all of them were there. The stamps rule out any newer message that reuses an offset.
-func setMessages(runs []*run, loaded []storedMessage) bool {
-	byID := make(map[rowID]storedMessage, len(loaded))
+func setMessages(runs []*run, loaded []dialect.Message) bool {
+	byID := make(map[dialect.RowID]dialect.Message, len(loaded))
 	for _, stored := range loaded {
-		byID[stored.rowID] = stored
+		byID[stored.RowID] = stored
 	}
 
 	isComplete := true
 	for _, r := range runs {
-		r.messages = make([]storedMessage, len(r.entries))
+		r.messages = make([]dialect.Message, len(r.entries))
 		for i, e := range r.entries {
-			r.messages[i] = byID[e.rowID]
-			isComplete = isComplete && r.messages[i].exists()
+			r.messages[i] = byID[e.RowID]
+			isComplete = isComplete && r.messages[i].Exists()
 		}
 	}
 	return isComplete
@@ -87,7 +88,7 @@ func (r *run) isAbandoned() bool {
 }
 
 func (r *run) isOverdue() bool {
-	return time.Since(r.startedAt) >= leaseDuration
+	return time.Since(r.startedAt) >= dialect.LeaseDuration
 }
 
 // isStuck reports whether the run's ordering key is blocked by a message that has failed or is
@@ -113,7 +114,7 @@ func (f *keyedForwarder) planRuns() []*run {
 		largeBytes := 0
 		if queue.startsWithLargeMessage() {
 			// Count the message even if it has to wait, or smaller ones could overtake it forever.
-			largeBytes = queue.entries[0].size
+			largeBytes = queue.entries[0].Size
 			totalLargeBytes += largeBytes
 
 			// A message that exceeds the whole budget still has to go out eventually.
@@ -124,7 +125,7 @@ func (f *keyedForwarder) planRuns() []*run {
 		}
 
 		// The run needs its own copy, because a scan can remove entries from the queue.
-		entries := slices.Clone(entriesWithin(queue.entries, maxRunMessages, maxRunBytes))
+		entries := slices.Clone(dialect.EntriesWithin(queue.entries, maxRunMessages, maxRunBytes))
 		planned = append(planned, &run{queue: queue, entries: entries, largeBytes: largeBytes})
 	}
 	return planned
@@ -161,9 +162,9 @@ func (f *keyedForwarder) publishRun(ctx, msgCtx context.Context, r *run) error {
 			break
 		}
 
-		if stored.exists() {
+		if stored.Exists() {
 			if err := f.publishMessage(msgCtx, stored); err != nil {
-				return messageError{offset: stored.offset, err: err}
+				return messageError{offset: stored.Offset, err: err}
 			}
 			f.hasPublished.Store(true)
 		}
@@ -173,7 +174,7 @@ func (f *keyedForwarder) publishRun(ctx, msgCtx context.Context, r *run) error {
 	return nil //nolint:nilerr // A run that was stopped hasn't failed.
 }
 
-func (f *keyedForwarder) publishMessage(ctx context.Context, stored storedMessage) error {
+func (f *keyedForwarder) publishMessage(ctx context.Context, stored dialect.Message) error {
 	topic, msg, err := decodeMessage(stored)
 	if err != nil {
 		return err

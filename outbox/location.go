@@ -12,6 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // locationCheckTimeout limits the background check that checkLocation starts.
@@ -23,7 +24,7 @@ const locationRetryInterval = time.Second
 // checkLocation logs an error if messages were stored in another database that this process doesn't
 // forward. It checks each location once, and only logs because another process may forward that
 // table.
-func (o *Outbox) checkLocation(ctx context.Context, loc location) {
+func (o *Outbox) checkLocation(ctx context.Context, loc dialect.Location) {
 	if o.isAt(loc) {
 		return
 	}
@@ -44,7 +45,7 @@ func (o *Outbox) checkLocation(ctx context.Context, loc location) {
 
 // logIfUnknownLocation is the background part of checkLocation. It may outlive the call to Publish
 // by up to locationCheckTimeout.
-func (o *Outbox) logIfUnknownLocation(ctx context.Context, loc location, logger watermill.LoggerAdapter) {
+func (o *Outbox) logIfUnknownLocation(ctx context.Context, loc dialect.Location, logger watermill.LoggerAdapter) {
 	ctx = context.WithoutCancel(outsideHandler(ctx))
 	ctx, cancel := context.WithTimeout(ctx, locationCheckTimeout)
 	defer cancel()
@@ -60,7 +61,7 @@ func (o *Outbox) logIfUnknownLocation(ctx context.Context, loc location, logger 
 				"it will try again with the next message"
 			o.checkedLocations.Delete(loc)
 			logs.To(logger).WarnContext(ctx, text,
-				"table", o.table, "database", loc.database, "server", loc.server, "err", err)
+				"table", o.table, "database", loc.Database, "server", loc.Server, "err", err)
 			return
 		}
 		isKnown, err = o.isKnownLocation(ctx, loc)
@@ -73,18 +74,18 @@ func (o *Outbox) logIfUnknownLocation(ctx context.Context, loc location, logger 
 		"idempotency: outbox stored messages in another database, which this process isn't forwarding from; "+
 			"the messages won't be sent unless you start a Publisher on that database, in this process or another")
 	logs.To(logger).ErrorContext(ctx, text,
-		"table", o.table, "database", loc.database, "server", loc.server, "err", err)
+		"table", o.table, "database", loc.Database, "server", loc.Server, "err", err)
 }
 
 // isKnownLocation reports whether loc belongs to this outbox or to one that this process is
 // forwarding. It refreshes each outbox's location first, in case there has been a failover. If none
 // matches, it also returns the errors of any refreshes that failed.
-func (o *Outbox) isKnownLocation(ctx context.Context, loc location) (bool, error) {
-	candidates := append([]*Outbox{o}, runningForwarders.outboxesIn(loc.database, o.table)...)
+func (o *Outbox) isKnownLocation(ctx context.Context, loc dialect.Location) (bool, error) {
+	candidates := append([]*Outbox{o}, runningForwarders.outboxesIn(loc.Database, o.table)...)
 
 	var refreshErrs error
 	for _, candidate := range candidates {
-		err := candidate.dialect.transact(ctx, func(conn *sql.Conn) error {
+		err := candidate.dialect.Transact(ctx, func(conn *sql.Conn) error {
 			return candidate.refreshLocation(ctx, conn)
 		})
 		refreshErrs = errors.Join(refreshErrs, err)
@@ -97,8 +98,8 @@ func (o *Outbox) isKnownLocation(ctx context.Context, loc location) (bool, error
 }
 
 // refreshLocation updates the outbox's location. q must come from the outbox's own pool.
-func (o *Outbox) refreshLocation(ctx context.Context, q querier) error {
-	loc, err := o.dialect.locate(ctx, q)
+func (o *Outbox) refreshLocation(ctx context.Context, q dialect.Querier) error {
+	loc, err := o.dialect.Locate(ctx, q)
 	if err != nil {
 		return err
 	}
@@ -107,6 +108,6 @@ func (o *Outbox) refreshLocation(ctx context.Context, q querier) error {
 	return nil
 }
 
-func (o *Outbox) isAt(loc location) bool {
+func (o *Outbox) isAt(loc dialect.Location) bool {
 	return *o.location.Load() == loc
 }

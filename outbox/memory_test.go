@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 func TestRunsCountBytes(t *testing.T) {
@@ -22,7 +24,7 @@ func TestRunsCountBytes(t *testing.T) {
 			k.runs = append(k.runs, &run{largeBytes: size})
 		}
 		for _, size := range test.sizes {
-			k.index.ready = append(k.index.ready, &keyQueue{entries: slices.Repeat([]entry{{size: size}}, 20)})
+			k.index.ready = append(k.index.ready, &keyQueue{entries: slices.Repeat([]dialect.Entry{{Size: size}}, 20)})
 		}
 
 		var got []int
@@ -37,15 +39,15 @@ func TestRunsCountBytes(t *testing.T) {
 func TestIndexCountsBytes(t *testing.T) {
 	t.Parallel()
 	x := index{scan: tableScan{last: 3}}
-	table := listed{entries: []entry{{rowID{offset: 1}, 3 << 20}, {rowID{offset: 2}, 3 << 20}, {rowID{offset: 3}, 3 << 20}}}
+	table := listed{entries: []dialect.Entry{{RowID: dialect.RowID{Offset: 1}, Size: 3 << 20}, {RowID: dialect.RowID{Offset: 2}, Size: 3 << 20}, {RowID: dialect.RowID{Offset: 3}, Size: 3 << 20}}}
 
-	s, err := x.readStep(t.Context(), table, nil, offsetRange{})
+	s, err := x.readStep(t.Context(), table, nil, dialect.OffsetRange{})
 	require.NoError(t, err)
 	require.Len(t, s.newMessages, 2)
 	require.EqualValues(t, 2, s.scan.after)
 
 	x.indexed.count = 3_000_000
-	s, err = x.readStep(t.Context(), table, nil, offsetRange{})
+	s, err = x.readStep(t.Context(), table, nil, dialect.OffsetRange{})
 	require.NoError(t, err)
 	require.Empty(t, s.newMessages)
 }

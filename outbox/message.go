@@ -15,12 +15,13 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // encodeMessage validates and encodes msg. It gives msg a UUID if it has none.
-func (o *Outbox) encodeMessage(topic string, msg *message.Message, dueAt time.Time) (encodedMessage, error) {
+func (o *Outbox) encodeMessage(topic string, msg *message.Message, dueAt time.Time) (dialect.EncodedMessage, error) {
 	if topic == "" {
-		return encodedMessage{}, errors.New("topic must not be empty")
+		return dialect.EncodedMessage{}, errors.New("topic must not be empty")
 	}
 	if msg.UUID == "" {
 		msg.UUID = watermill.NewUUID()
@@ -28,7 +29,7 @@ func (o *Outbox) encodeMessage(topic string, msg *message.Message, dueAt time.Ti
 
 	// The JSON encoder would silently replace invalid bytes.
 	if !event.HasValidUTF8(topic, msg) {
-		return encodedMessage{}, fmt.Errorf("message %q has a topic, UUID or metadata that is not UTF-8; "+
+		return dialect.EncodedMessage{}, fmt.Errorf("message %q has a topic, UUID or metadata that is not UTF-8; "+
 			"encode binary values as text, for example with base64", msg.UUID)
 	}
 
@@ -38,7 +39,7 @@ func (o *Outbox) encodeMessage(topic string, msg *message.Message, dueAt time.Ti
 		Payload:  msg.Payload,
 		Metadata: o.metadataToStore(topic, msg),
 	})
-	return encodedMessage{envelope: encoded, dueAt: dueAt}, err
+	return dialect.EncodedMessage{Envelope: encoded, DueAt: dueAt}, err
 }
 
 // metadataToStore returns a copy of msg's metadata with what's needed from its context, which isn't
@@ -63,10 +64,10 @@ func (o *Outbox) metadataToStore(topic string, msg *message.Message) message.Met
 }
 
 // decodeMessage is the inverse of encodeMessage.
-func decodeMessage(stored storedMessage) (topic string, msg *message.Message, err error) {
+func decodeMessage(stored dialect.Message) (topic string, msg *message.Message, err error) {
 	var envelope outboxes.Envelope
-	if err := json.Unmarshal(stored.envelope, &envelope); err != nil {
-		return "", nil, fmt.Errorf("message number %d is corrupt: %w", stored.offset, err)
+	if err := json.Unmarshal(stored.Envelope, &envelope); err != nil {
+		return "", nil, fmt.Errorf("message number %d is corrupt: %w", stored.Offset, err)
 	}
 
 	msg = message.NewMessage(envelope.UUID, envelope.Payload)

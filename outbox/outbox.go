@@ -14,6 +14,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 const (
@@ -34,16 +35,16 @@ const (
 // Messages stay in the table until a Publisher with the same options forwards them, from this
 // process or another. An Outbox is safe for concurrent use.
 type Outbox struct {
-	dialect dialect
+	dialect dialect.Dialect
 
 	// table is the schema-qualified name of the outbox table.
 	table string
 
 	// location is the last known location of the pool. It can change after a restart or a failover.
-	location atomic.Pointer[location]
+	location atomic.Pointer[dialect.Location]
 
 	// initialLocation is the location of the pool when New was called.
-	initialLocation location
+	initialLocation dialect.Location
 
 	// checkedLocations is the set of other locations that checkLocation has already seen.
 	checkedLocations *sync.Map
@@ -53,7 +54,7 @@ type Outbox struct {
 	orderingKey *orderingKeyFunc
 
 	// delayed is nil without WithDelays.
-	delayed delayedTable
+	delayed dialect.DelayedTable
 
 	// delaySupport is also read by the middleware, through [delays.SupportOf].
 	delaySupport delays.Support
@@ -81,14 +82,14 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 		return nil, fmt.Errorf("outbox: New: %w", err)
 	}
 
-	if err := o.dialect.dryRun(ctx, o.refreshLocation, o.storeTestMessage); err != nil {
+	if err := o.dialect.DryRun(ctx, o.refreshLocation, o.storeTestMessage); err != nil {
 		return nil, fmt.Errorf("outbox: New: %w", tables.AsWriteSetupError(ctx, err))
 	}
 	if o.hasDelays() {
-		if err := o.delayed.dryRun(ctx, o.delayTestMessage); err != nil {
+		if err := o.delayed.DryRun(ctx, o.delayTestMessage); err != nil {
 			return nil, fmt.Errorf("outbox: New: can't use table %s, which WithDelays needs "+
 				"(check SELECT, INSERT and DELETE privileges): %w",
-				o.delayed.tableName(), tables.AsWriteSetupError(ctx, err))
+				o.delayed.TableName(), tables.AsWriteSetupError(ctx, err))
 		}
 	}
 
@@ -119,12 +120,12 @@ func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 func (o *Outbox) Backlog(ctx context.Context) (messages int, age time.Duration, err error) {
 	ctx = outsideHandler(ctx)
 
-	stats, err := queryInTx(ctx, o, o.dialect.backlog)
+	stats, err := queryInTx(ctx, o, o.dialect.Backlog)
 	if err != nil {
 		return 0, 0, fmt.Errorf("outbox: Backlog: %w", err)
 	}
 
-	return stats.messages, time.Duration(stats.ageSeconds * float64(time.Second)), nil
+	return stats.Messages, time.Duration(stats.AgeSeconds * float64(time.Second)), nil
 }
 
 // open finds the outbox table and chooses the dialect for db.
@@ -134,23 +135,23 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 		return nil, err
 	}
 
-	d, err := openTable(ctx, db, cfg.table)
+	d, err := dialect.Open(ctx, db, cfg.table)
 	if err != nil {
 		return nil, err
 	}
 
 	o := &Outbox{
 		dialect:          d,
-		table:            d.tableName(),
+		table:            d.TableName(),
 		checkedLocations: new(sync.Map),
-		logger:           cfg.table.logger,
+		logger:           cfg.table.Logger,
 	}
 	if cfg.orderingKey != nil && *cfg.orderingKey != nil {
 		o.orderingKey = cfg.orderingKey
 	}
 
-	if cfg.table.hasDelays {
-		o.delayed, err = d.openDelayed(ctx, cfg.table)
+	if cfg.table.HasDelays {
+		o.delayed, err = d.OpenDelayed(ctx, cfg.table)
 		if err != nil {
 			return nil, err
 		}
@@ -161,11 +162,11 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 	return o, nil
 }
 
-func (o *Outbox) storeTestMessage(ctx context.Context, tx querier) error {
+func (o *Outbox) storeTestMessage(ctx context.Context, tx dialect.Querier) error {
 	return o.Publish(dryRunTopic, message.NewMessageWithContext(InTx(ctx, tx), "", nil))
 }
 
-func (o *Outbox) delayTestMessage(ctx context.Context, tx querier) error {
+func (o *Outbox) delayTestMessage(ctx context.Context, tx dialect.Querier) error {
 	msg := message.NewMessageWithContext(InTx(ctx, tx), "", nil)
 	delay.Message(msg, delay.For(time.Hour))
 	return o.Publish(dryRunTopic, msg)
@@ -176,13 +177,16 @@ func migrate(ctx context.Context, db *sql.DB, opts []Option) error {
 	if err != nil {
 		return err
 	}
-	return migrateTable(ctx, db, cfg.table)
+	return dialect.Migrate(ctx, db, cfg.table)
 }
 
-// queryInTx runs query with [dialect.transact], and returns its result if the transaction succeeds.
-func queryInTx[T any](ctx context.Context, o *Outbox, query func(context.Context, querier) (T, error)) (T, error) {
+// queryInTx runs query with [dialect.Dialect.Transact], and returns its result if the transaction
+// succeeds.
+func queryInTx[T any](
+	ctx context.Context, o *Outbox, query func(context.Context, dialect.Querier) (T, error),
+) (T, error) {
 	var result T
-	err := o.dialect.transact(ctx, func(conn *sql.Conn) error {
+	err := o.dialect.Transact(ctx, func(conn *sql.Conn) error {
 		var err error
 		result, err = query(ctx, conn)
 		return err
@@ -199,7 +203,7 @@ func (o *Outbox) peek(ctx context.Context, query func(context.Context, *sql.Conn
 	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
 	defer cancel()
 
-	conn, err := o.dialect.peekConn(ctx)
+	conn, err := o.dialect.PeekConn(ctx)
 	if err != nil {
 		return false, err
 	}

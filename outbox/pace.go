@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 const (
@@ -121,7 +122,7 @@ func (p *pacer) waitForPass(ctx context.Context) {
 
 // wakeAfterCommit arranges for the handler's commit to wake a forwarder of the table at loc. It
 // does nothing outside a handler, because the library can't tell when the user commits.
-func (o *Outbox) wakeAfterCommit(ctx context.Context, loc location) {
+func (o *Outbox) wakeAfterCommit(ctx context.Context, loc dialect.Location) {
 	handler := handlerctx.From(ctx)
 	if handler == nil {
 		return

@@ -12,6 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 var errDifferentTxs = errors.New("the messages passed to Publish belong to different transactions; " +
@@ -63,8 +64,8 @@ func (o *Outbox) store(ctx context.Context, findTx txFinder, topic string, messa
 	ctx, cancel := withShutdownGrace(ctx)
 	defer cancel()
 
-	immediate := chunkWriter{insert: func(chunk []encodedMessage) error { return o.insert(ctx, tx, chunk) }}
-	delayed := chunkWriter{insert: func(chunk []encodedMessage) error { return o.insertDelayed(ctx, tx, chunk) }}
+	immediate := chunkWriter{insert: func(chunk []dialect.EncodedMessage) error { return o.insert(ctx, tx, chunk) }}
+	delayed := chunkWriter{insert: func(chunk []dialect.EncodedMessage) error { return o.insertDelayed(ctx, tx, chunk) }}
 
 	for _, msg := range messages {
 		if err := checkSameTx(msg.Context(), findTx, tx); err != nil {
@@ -107,13 +108,13 @@ func checkSameTx(ctx context.Context, findTx txFinder, want any) error {
 }
 
 // insert stores immediate messages with a single INSERT statement.
-func (o *Outbox) insert(ctx context.Context, tx any, messages []encodedMessage) error {
+func (o *Outbox) insert(ctx context.Context, tx any, messages []dialect.EncodedMessage) error {
 	envelopes := make([][]byte, len(messages))
 	for i, msg := range messages {
-		envelopes[i] = msg.envelope
+		envelopes[i] = msg.Envelope
 	}
 
-	loc, err := o.dialect.insert(ctx, tx, envelopes)
+	loc, err := o.dialect.Insert(ctx, tx, envelopes)
 	if err != nil {
 		return err
 	}
@@ -167,7 +168,7 @@ func reportStoreError(ctx context.Context, handler *handlerctx.Context, joinedEv
 
 // isInvalidMessage reports whether the message itself caused err, by its contents or its size.
 func isInvalidMessage(err error) bool {
-	return errors.As(err, new(invalidMessageError)) || errors.Is(err, errTooLarge)
+	return errors.As(err, new(invalidMessageError)) || errors.Is(err, dialect.ErrTooLarge)
 }
 
 // invalidMessageError marks an error caused by the message itself, such as its encoding, so

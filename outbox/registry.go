@@ -8,6 +8,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // runningForwarders is global because separately created outboxes can share a table, so a message
@@ -48,7 +49,7 @@ func (r *forwarderRegistry) remove(f *forwarder) {
 
 // find returns a forwarder for the messages that o has stored at loc, or nil if there is none. If
 // several qualify, only one of them can get the lease, and find prefers o's own.
-func (r *forwarderRegistry) find(o *Outbox, loc location) *forwarder {
+func (r *forwarderRegistry) find(o *Outbox, loc dialect.Location) *forwarder {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -81,7 +82,7 @@ func (r *forwarderRegistry) outboxesIn(database, table string) []*Outbox {
 
 	var matches []*Outbox
 	for _, f := range r.forwarders {
-		if f.outbox.table == table && f.outbox.location.Load().database == database {
+		if f.outbox.table == table && f.outbox.location.Load().Database == database {
 			matches = append(matches, f.outbox)
 		}
 	}

@@ -1,6 +1,10 @@
 package outbox
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
+)
 
 // A group covers this many consecutive offsets.
 const (
@@ -20,12 +24,12 @@ type rowSet struct {
 // million of that.
 type rowTag uint32
 
-func (s *rowSet) has(id rowID) bool {
+func (s *rowSet) has(id dialect.RowID) bool {
 	group, tag := groupAndTag(id)
 	return slices.Contains(s.groups[group], tag)
 }
 
-func (s *rowSet) add(id rowID) {
+func (s *rowSet) add(id dialect.RowID) {
 	group, tag := groupAndTag(id)
 	tags := s.groups[group]
 	if slices.Contains(tags, tag) {
@@ -39,7 +43,7 @@ func (s *rowSet) add(id rowID) {
 	s.count++
 }
 
-func (s *rowSet) remove(id rowID) {
+func (s *rowSet) remove(id dialect.RowID) {
 	group, tag := groupAndTag(id)
 	tags := s.groups[group]
 	i := slices.Index(tags, tag)
@@ -55,7 +59,7 @@ func (s *rowSet) remove(id rowID) {
 	s.groups[group] = slices.Delete(tags, i, i+1)
 }
 
-func groupAndTag(id rowID) (group int64, tag rowTag) {
-	position := id.offset & (groupSize - 1)
-	return id.offset >> groupBits, rowTag(id.stamp<<groupBits | position) //nolint:gosec // Only the last bits are wanted.
+func groupAndTag(id dialect.RowID) (group int64, tag rowTag) {
+	position := id.Offset & (groupSize - 1)
+	return id.Offset >> groupBits, rowTag(id.Stamp<<groupBits | position) //nolint:gosec // Only the last bits are wanted.
 }

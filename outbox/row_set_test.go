@@ -5,16 +5,18 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 func TestRowSetAgreesWithAMap(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
 	var set rowSet
-	want := map[rowID]bool{}
+	want := map[dialect.RowID]bool{}
 
 	for range 10_000 {
-		id := rowID{offset: random.Int64N(3 * groupSize), stamp: random.Int64N(3) - 1}
+		id := dialect.RowID{Offset: random.Int64N(3 * groupSize), Stamp: random.Int64N(3) - 1}
 		require.Equal(t, want[id], set.has(id))
 
 		if random.IntN(2) == 0 {
@@ -39,7 +41,7 @@ func TestIndexAddsAMessageOnlyOnce(t *testing.T) {
 	idx := newIndex()
 
 	for _, stamp := range []int64{1, 1, 2} {
-		idx.add(0, storedMessage{rowID: rowID{offset: 1, stamp: stamp}})
+		idx.add(0, dialect.Message{RowID: dialect.RowID{Offset: 1, Stamp: stamp}})
 	}
 
 	require.Len(t, idx.queues[0].entries, 2)

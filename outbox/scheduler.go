@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // scheduler moves delayed messages to the outbox when they're due.
@@ -25,9 +26,10 @@ type scheduler struct {
 	rejections failureTracker
 
 	// next is the earliest message that the last check left in the table, or nil if it saw none.
-	next *delayedEntry
+	next *dialect.DelayedEntry
 
-	// nextTxCheckAt is when the scheduler next has to check in a transaction. See [txPollInterval].
+	// nextTxCheckAt is when the scheduler next has to check in a transaction. See
+	// [dialect.TxPollInterval].
 	nextTxCheckAt time.Time
 }
 
@@ -76,7 +78,7 @@ func (s *scheduler) check(ctx context.Context) error {
 	if s.isIdle(ctx) {
 		return nil
 	}
-	s.nextTxCheckAt = time.Now().Add(txPollInterval)
+	s.nextTxCheckAt = time.Now().Add(dialect.TxPollInterval)
 
 	burst := newBurstPacer(s.outbox)
 	for {
@@ -85,7 +87,7 @@ func (s *scheduler) check(ctx context.Context) error {
 			return err
 		}
 
-		isNextDue := moved.next != nil && moved.next.timeLeft() == 0
+		isNextDue := moved.next != nil && moved.next.TimeLeft() == 0
 		if moved.count == 0 || !isNextDue {
 			return nil
 		}
@@ -107,7 +109,7 @@ func (s *scheduler) isIdle(ctx context.Context) bool {
 	defer cancel()
 
 	// If the peek fails, the transaction will either succeed or report the problem.
-	hasMessages, err := s.outbox.peek(ctx, s.outbox.delayed.peek)
+	hasMessages, err := s.outbox.peek(ctx, s.outbox.delayed.Peek)
 	return err == nil && !hasMessages
 }
 
@@ -131,8 +133,8 @@ func (s *scheduler) moveBatch(ctx context.Context, limit int) (moveResult, error
 // timeToNextCheck returns the time until the next message is due. If that message is due already,
 // the last check has left it there on purpose, so it waits for the full interval.
 func (s *scheduler) timeToNextCheck() time.Duration {
-	if s.next == nil || s.next.timeLeft() == 0 {
-		return dueCheckInterval
+	if s.next == nil || s.next.TimeLeft() == 0 {
+		return dialect.DueCheckInterval
 	}
-	return s.next.timeLeft()
+	return s.next.TimeLeft()
 }

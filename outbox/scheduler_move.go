@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 const (
@@ -40,15 +41,15 @@ type mover struct {
 type moveResult struct {
 	// count is the number of messages that were moved, and offsets is where they are in the outbox.
 	count   int
-	offsets offsetRange
+	offsets dialect.OffsetRange
 
 	// next is the earliest message left in the table, or nil if none is due before the next check.
-	next *delayedEntry
+	next *dialect.DelayedEntry
 }
 
 // moveDue moves up to limit due messages to the outbox. If expected isn't nil, it moves nothing
 // when that message has already left the table.
-func (m *mover) moveDue(ctx context.Context, limit int, expected *delayedEntry) (moveResult, error) {
+func (m *mover) moveDue(ctx context.Context, limit int, expected *dialect.DelayedEntry) (moveResult, error) {
 	for {
 		moved, ids, err := m.tryMove(ctx, limit, expected)
 		if len(ids) == 0 || !sqlstate.IsRowRejected(err) {
@@ -74,24 +75,24 @@ func (m *mover) moveDue(ctx context.Context, limit int, expected *delayedEntry) 
 
 // tryMove moves one batch in a transaction. It returns the batch's IDs even if it fails.
 func (m *mover) tryMove(
-	ctx context.Context, limit int, expected *delayedEntry,
+	ctx context.Context, limit int, expected *dialect.DelayedEntry,
 ) (moved moveResult, ids []int64, err error) {
 	table := m.outbox.delayed
 
-	moved, err = queryInTx(ctx, m.outbox, func(ctx context.Context, q querier) (moveResult, error) {
-		if err := table.lock(ctx, q); err != nil {
+	moved, err = queryInTx(ctx, m.outbox, func(ctx context.Context, q dialect.Querier) (moveResult, error) {
+		if err := table.Lock(ctx, q); err != nil {
 			return moveResult{}, err
 		}
 
 		// The extra entry shows what comes after a full batch.
-		entries, err := table.list(ctx, q, len(m.rejected)+limit+1)
+		entries, err := table.List(ctx, q, len(m.rejected)+limit+1)
 		entries = slices.DeleteFunc(entries, m.isRejected)
 		if err != nil || len(entries) == 0 {
 			return moveResult{}, err
 		}
 
 		ids = dueIDs(entries, limit)
-		isOvertaken := expected != nil && entries[0].comesAfter(*expected)
+		isOvertaken := expected != nil && entries[0].ComesAfter(*expected)
 		if len(ids) == 0 || isOvertaken {
 			return moveResult{next: &entries[0]}, nil
 		}
@@ -100,14 +101,14 @@ func (m *mover) tryMove(
 		if len(entries) > len(ids) {
 			result.next = &entries[len(ids)]
 		}
-		result.offsets, err = table.move(ctx, q, ids)
+		result.offsets, err = table.Move(ctx, q, ids)
 		return result, err
 	})
 	return moved, ids, err
 }
 
-func (m *mover) isRejected(e delayedEntry) bool {
-	return slices.Contains(m.rejected, e.id)
+func (m *mover) isRejected(e dialect.DelayedEntry) bool {
+	return slices.Contains(m.rejected, e.ID)
 }
 
 // recheck tries one rejected message without committing. If it's accepted or gone, an operator has
@@ -122,11 +123,11 @@ func (m *mover) recheck(ctx context.Context) error {
 	ctx, cancel := withPollGrace(ctx)
 	defer cancel()
 
-	err := m.outbox.dialect.transact(ctx, func(conn *sql.Conn) error {
-		if err := m.outbox.delayed.lock(ctx, conn); err != nil {
+	err := m.outbox.dialect.Transact(ctx, func(conn *sql.Conn) error {
+		if err := m.outbox.delayed.Lock(ctx, conn); err != nil {
 			return err
 		}
-		if _, err := m.outbox.delayed.move(ctx, conn, []int64{id}); err != nil {
+		if _, err := m.outbox.delayed.Move(ctx, conn, []int64{id}); err != nil {
 			return err
 		}
 		return errMovable
@@ -149,23 +150,23 @@ func (m *mover) rejection() error {
 		return nil
 	}
 
-	rows := delayedRows(m.outbox.delayed, m.rejected[:min(len(m.rejected), maxLoggedRows)])
+	rows := dialect.DelayedRows(m.outbox.delayed, m.rejected[:min(len(m.rejected), maxLoggedRows)])
 	return fmt.Errorf("the outbox table rejected %d of the delayed messages (see %s): %w",
 		len(m.rejected), rows, m.firstCause)
 }
 
 // dueIDs returns the IDs of up to limit leading entries that are due and fit in one batch. The
-// first is exempt from maxBatchBytes, or an oversized message would never be moved.
-func dueIDs(entries []delayedEntry, limit int) []int64 {
+// first is exempt from [dialect.MaxBatchBytes], or an oversized message would never be moved.
+func dueIDs(entries []dialect.DelayedEntry, limit int) []int64 {
 	var ids []int64
 	totalBytes := 0
 	for i, e := range entries {
-		totalBytes += e.size
-		isTooLarge := i > 0 && totalBytes > maxBatchBytes
-		if e.timeLeft() > 0 || i == limit || isTooLarge {
+		totalBytes += e.Size
+		isTooLarge := i > 0 && totalBytes > dialect.MaxBatchBytes
+		if e.TimeLeft() > 0 || i == limit || isTooLarge {
 			break
 		}
-		ids = append(ids, e.id)
+		ids = append(ids, e.ID)
 	}
 	return ids
 }

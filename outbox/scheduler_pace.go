@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 const (
@@ -29,7 +30,7 @@ const (
 	// A batch has stalled if no message has left the outbox for this long. A keyed
 	// forwarder deletes messages as it goes, while a sequential one does so when its lease ends.
 	keyedStallTime      = time.Second
-	sequentialStallTime = leaseDuration
+	sequentialStallTime = dialect.LeaseDuration
 )
 
 // burstPacer keeps a burst of due messages from crowding out immediate ones, which have to wait for
@@ -100,7 +101,7 @@ func (p *burstPacer) waitUntilForwarded(ctx context.Context, moved moveResult, s
 	for time.Since(progressedAt) < stallTime {
 		// The checks become less frequent as the wait gets longer.
 		interval := max(time.Since(startedAt)/4, minProgressInterval)
-		if !wait.Sleep(ctx, min(interval, dueCheckInterval)) {
+		if !wait.Sleep(ctx, min(interval, dialect.DueCheckInterval)) {
 			return 0, ctx.Err()
 		}
 
@@ -126,23 +127,23 @@ type batchProgress struct {
 	// ahead lists the first messages in front of the batch, so that waiting behind a backlog
 	// doesn't count as a stall. With ordering keys, it's only read once a batch has stalled, because
 	// progress on other keys says little about this batch.
-	ahead []entry
+	ahead []dialect.Entry
 }
 
 func (p *burstPacer) readProgress(ctx context.Context, moved moveResult) (batchProgress, error) {
 	ctx, cancel := withPollGrace(ctx)
 	defer cancel()
 
-	beforeBatch := moved.offsets.first.Int64 - 1
-	return queryInTx(ctx, p.outbox, func(ctx context.Context, q querier) (batchProgress, error) {
-		own, err := p.outbox.dialect.list(ctx, q, beforeBatch, moved.offsets.last.Int64, moved.count)
+	beforeBatch := moved.offsets.First.Int64 - 1
+	return queryInTx(ctx, p.outbox, func(ctx context.Context, q dialect.Querier) (batchProgress, error) {
+		own, err := p.outbox.dialect.List(ctx, q, beforeBatch, moved.offsets.Last.Int64, moved.count)
 		if err != nil || len(own) == 0 {
 			return batchProgress{}, err
 		}
 
 		progress := batchProgress{remaining: len(own)}
 		if p.hasStalled || p.outbox.orderingKey == nil {
-			progress.ahead, err = p.outbox.dialect.list(ctx, q, 0, beforeBatch, pageSize)
+			progress.ahead, err = p.outbox.dialect.List(ctx, q, 0, beforeBatch, pageSize)
 		}
 		return progress, err
 	})

@@ -13,6 +13,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // These patterns match the scheduler's statements.
@@ -202,14 +203,14 @@ func TestRepairedMessagesKeepTheirOrder(t *testing.T) {
 
 func TestDueBatchCountsBytes(t *testing.T) {
 	t.Parallel()
-	const half = maxBatchBytes / 2
+	const half = dialect.MaxBatchBytes / 2
 	for sizes, want := range map[[3]int]int{
-		{maxBatchBytes + 1, 1, 1}: 1,
-		{1, maxBatchBytes, 1}:     1,
-		{half, half, 1}:           2,
-		{half, 1, 1}:              3,
+		{dialect.MaxBatchBytes + 1, 1, 1}: 1,
+		{1, dialect.MaxBatchBytes, 1}:     1,
+		{half, half, 1}:                   2,
+		{half, 1, 1}:                      3,
 	} {
-		entries := []delayedEntry{{size: sizes[0]}, {size: sizes[1]}, {size: sizes[2]}}
+		entries := []dialect.DelayedEntry{{Size: sizes[0]}, {Size: sizes[1]}, {Size: sizes[2]}}
 		require.Len(t, dueIDs(entries, 10), want, sizes)
 	}
 }
@@ -264,7 +265,7 @@ func TestPacerFollowsTheOutbox(t *testing.T) {
 			require.NoError(t, err)
 
 			// A later message never counts as part of the batch.
-			s.exec(t, insertOneMessage)
+			s.exec(t, "insert into {table} (uuid, payload, transaction_id) values ('', '', pg_current_xact_id())")
 			pacer := newBurstPacer(s.Outbox)
 			pacer.hasStalled = test.hadStalled
 			checks := s.pool.Count("^begin")
@@ -321,8 +322,8 @@ func TestDelayedMessageInAnotherDatabase(t *testing.T) {
 	t.Parallel()
 	stepByStep(t, func(t *testing.T, s *stepper) {
 		s.pool.On("^insert", strings.NewReplacer("current_database()", "'other'").Replace)
-		messages := []encodedMessage{{envelope: []byte("a"), dueAt: time.Now()}}
-		tx, err := s.pool.DB.BeginTx(t.Context(), nil)
+		messages := []dialect.EncodedMessage{{Envelope: []byte("a"), DueAt: time.Now()}}
+		tx, err := s.pool.BeginTx(t.Context(), nil)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, tx.Rollback()) }()
 

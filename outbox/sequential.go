@@ -8,6 +8,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // slowPublishThreshold is how long a message can take to publish before this instance lets the
@@ -29,7 +30,7 @@ type sequentialForwarder struct {
 	lastPublishWasSlow bool
 
 	// failed is the latest message that couldn't be published.
-	failed rowID
+	failed dialect.RowID
 }
 
 func newSequentialForwarder(f *forwarder) *sequentialForwarder {
@@ -67,7 +68,7 @@ func (f *sequentialForwarder) loop(ctx context.Context) {
 
 // poll deletes the previous batch, leases the next one and returns its messages. It returns none if
 // there's nothing to forward, another instance has the lease, or this instance is standing by.
-func (f *sequentialForwarder) poll(ctx context.Context) ([]storedMessage, error) {
+func (f *sequentialForwarder) poll(ctx context.Context) ([]dialect.Message, error) {
 	ctx, cancel := withPollGrace(ctx)
 	defer cancel()
 
@@ -80,12 +81,12 @@ func (f *sequentialForwarder) poll(ctx context.Context) ([]storedMessage, error)
 		}
 	}
 
-	takeBatch := f.outbox.dialect.takeBatch
+	takeBatch := f.outbox.dialect.TakeBatch
 	if f.needsFirstOffset() {
 		takeBatch = f.takeBatchIfNeeded
 	}
 
-	var messages []storedMessage
+	var messages []dialect.Message
 	err := f.deletePublishedThen(ctx, func(conn *sql.Conn) error {
 		var err error
 		messages, err = takeBatch(ctx, conn)
@@ -103,15 +104,15 @@ func (f *sequentialForwarder) needsFirstOffset() bool {
 
 // takeBatchIfNeeded checks how far forwarding has progressed, and leases the next batch only if
 // there's work left for this instance.
-func (f *sequentialForwarder) takeBatchIfNeeded(ctx context.Context, q querier) ([]storedMessage, error) {
-	first, err := f.outbox.dialect.firstOffset(ctx, q)
+func (f *sequentialForwarder) takeBatchIfNeeded(ctx context.Context, q dialect.Querier) ([]dialect.Message, error) {
+	first, err := f.outbox.dialect.FirstOffset(ctx, q)
 	if err != nil {
 		return nil, err
 	}
 
 	// A lower offset than the failed message's is either a late commit, or a sign that the offsets
 	// have started again and may never pass it.
-	if first.Valid && first.Int64 < f.failed.offset {
+	if first.Valid && first.Int64 < f.failed.Offset {
 		isStored, err := f.isStored(ctx, q, f.failed)
 		if err != nil {
 			return nil, err
@@ -128,19 +129,19 @@ func (f *sequentialForwarder) takeBatchIfNeeded(ctx context.Context, q querier) 
 		return nil, nil
 	}
 
-	return f.outbox.dialect.takeBatch(ctx, q)
+	return f.outbox.dialect.TakeBatch(ctx, q)
 }
 
 // recordProgress records the table's first offset, and reports whether it has changed. If a failed
 // message has left the table, it also resolves the broker failure and logs that.
 func (f *sequentialForwarder) recordProgress(first sql.NullInt64) bool {
-	isFailedMessageGone := !first.Valid || first.Int64 > f.failed.offset
+	isFailedMessageGone := !first.Valid || first.Int64 > f.failed.Offset
 	if isFailedMessageGone {
 		f.brokerFailures.resolve()
 	}
 
 	hasProgressed := first.Int64 != f.firstOffset
-	wasBlocked := f.lastPublishErr != nil && f.firstOffset == f.failed.offset
+	wasBlocked := f.lastPublishErr != nil && f.firstOffset == f.failed.Offset
 	if hasProgressed && wasBlocked {
 		f.logger.Info("idempotency: outbox stands by on this instance after failing to publish a message, "+
 			"because another instance seems to have taken over or the message was discarded; "+
@@ -157,7 +158,7 @@ func (f *sequentialForwarder) isPublisherUnhealthy() bool {
 }
 
 // waitAfterBatch waits for the next pass. Commits don't shorten the wait of an unhealthy instance.
-func (f *sequentialForwarder) waitAfterBatch(ctx context.Context, messages []storedMessage) {
+func (f *sequentialForwarder) waitAfterBatch(ctx context.Context, messages []dialect.Message) {
 	switch {
 	case f.lastPublishErr != nil:
 		// Healthy instances poll more often than this, so one of them will get the next lease.

@@ -8,12 +8,13 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // While a call to the publisher is pending, the lease is renewed every renewalInterval, up to
 // maxRenewals times.
 const (
-	renewalInterval = leaseDuration / 3
+	renewalInterval = dialect.LeaseDuration / 3
 	maxRenewals     = 2
 )
 
@@ -27,20 +28,20 @@ type batchLease struct {
 }
 
 // isFullBatch reports whether a batch has probably left messages in the table. A batch stops before
-// the message that would exceed maxBatchBytes, so it can be full well below that size.
-func isFullBatch(messages []storedMessage) bool {
+// the message that would exceed [dialect.MaxBatchBytes], so it can be full well below that size.
+func isFullBatch(messages []dialect.Message) bool {
 	size := 0
 	for _, stored := range messages {
-		size += len(stored.envelope)
+		size += len(stored.Envelope)
 	}
-	return len(messages) == maxBatchMessages || size >= maxBatchBytes/2
+	return len(messages) == dialect.MaxBatchMessages || size >= dialect.MaxBatchBytes/2
 }
 
 // publishBatch publishes leased messages in order until one fails or time runs out. If they all go
 // out, the caller has to delete them. Otherwise, it releases the batch at once, so that another
 // instance can try the rest.
-func (f *sequentialForwarder) publishBatch(ctx context.Context, messages []storedMessage) {
-	lease := &batchLease{firstOffset: messages[0].offset}
+func (f *sequentialForwarder) publishBatch(ctx context.Context, messages []dialect.Message) {
+	lease := &batchLease{firstOffset: messages[0].Offset}
 
 	batchStart := time.Now()
 	for _, stored := range messages {
@@ -55,18 +56,18 @@ func (f *sequentialForwarder) publishBatch(ctx context.Context, messages []store
 		f.lastPublishErr = f.publishMessage(ctx, lease, stored)
 		f.lastPublishWasSlow = time.Since(publishStart) >= slowPublishThreshold
 		if f.lastPublishErr != nil {
-			f.recordPublishFailure(stored.rowID, f.lastPublishErr)
+			f.recordPublishFailure(stored.RowID, f.lastPublishErr)
 			f.releaseBatch(ctx, lease)
 			return
 		}
 
-		f.published = append(f.published, stored.rowID)
+		f.published = append(f.published, stored.RowID)
 	}
 }
 
 // publishMessage publishes one message and maintains the lease while it waits. There's deliberately
 // no timeout, since that would keep a slow message from ever being published.
-func (f *sequentialForwarder) publishMessage(ctx context.Context, lease *batchLease, stored storedMessage) error {
+func (f *sequentialForwarder) publishMessage(ctx context.Context, lease *batchLease, stored dialect.Message) error {
 	topic, msg, err := decodeMessage(stored)
 	if err != nil {
 		return err
@@ -98,13 +99,13 @@ func (f *sequentialForwarder) publishMessage(ctx context.Context, lease *batchLe
 
 		case <-ticker.C:
 			f.renewOrRelease(ctx, lease, renewals)
-			if f.isDeleted(graceCtx, stored.rowID) {
+			if f.isDeleted(graceCtx, stored.RowID) {
 				cancelMessage()
 			}
 
 			// The tracker logs this only once failures have lasted for logAfter.
 			hungErr := wrapPublishError(topic, msg, errPublisherHung)
-			f.brokerFailures.record(messageError{offset: stored.offset, err: hungErr})
+			f.brokerFailures.record(messageError{offset: stored.Offset, err: hungErr})
 		}
 	}
 }
@@ -113,7 +114,7 @@ func (f *sequentialForwarder) publishMessage(ctx context.Context, lease *batchLe
 // up, it assumes that the call is hanging and lets another instance take over.
 func (f *sequentialForwarder) renewOrRelease(ctx context.Context, lease *batchLease, renewals int) {
 	if renewals < maxRenewals {
-		f.setLeaseExpiry(ctx, lease, leaseDuration)
+		f.setLeaseExpiry(ctx, lease, dialect.LeaseDuration)
 		return
 	}
 	f.releaseBatch(ctx, lease)
@@ -121,30 +122,30 @@ func (f *sequentialForwarder) renewOrRelease(ctx context.Context, lease *batchLe
 
 // isDeleted reports whether a message is known to have left the table, because another instance
 // published it or an operator discarded it. It returns false if the query fails.
-func (f *sequentialForwarder) isDeleted(ctx context.Context, id rowID) bool {
+func (f *sequentialForwarder) isDeleted(ctx context.Context, id dialect.RowID) bool {
 	ctx, cancel := context.WithTimeout(ctx, renewalInterval)
 	defer cancel()
 
-	isStored, err := queryInTx(ctx, f.outbox, func(ctx context.Context, q querier) (bool, error) {
+	isStored, err := queryInTx(ctx, f.outbox, func(ctx context.Context, q dialect.Querier) (bool, error) {
 		return f.isStored(ctx, q, id)
 	})
 	return err == nil && !isStored
 }
 
 // isStored reports whether a message is in the table, where another may have taken its offset.
-func (f *sequentialForwarder) isStored(ctx context.Context, q querier, id rowID) (bool, error) {
-	entries, err := f.outbox.dialect.list(ctx, q, id.offset-1, id.offset, maxBatchMessages)
-	return slices.ContainsFunc(entries, func(e entry) bool { return e.rowID == id }), err
+func (f *sequentialForwarder) isStored(ctx context.Context, q dialect.Querier, id dialect.RowID) (bool, error) {
+	entries, err := f.outbox.dialect.List(ctx, q, id.Offset-1, id.Offset, dialect.MaxBatchMessages)
+	return slices.ContainsFunc(entries, func(e dialect.Entry) bool { return e.RowID == id }), err
 }
 
-func (f *sequentialForwarder) recordPublishFailure(id rowID, err error) {
+func (f *sequentialForwarder) recordPublishFailure(id dialect.RowID, err error) {
 	f.failed = id
 
 	// The failed message will be first once the earlier ones are deleted. Recording that now keeps
 	// the next poll from mistaking it for another instance's progress.
-	f.firstOffset = id.offset
+	f.firstOffset = id.Offset
 
-	f.brokerFailures.record(messageError{offset: id.offset, err: err})
+	f.brokerFailures.record(messageError{offset: id.Offset, err: err})
 }
 
 // releaseBatch deletes the messages published so far and releases the lease. It runs
@@ -188,7 +189,7 @@ func (f *sequentialForwarder) setLeaseExpiry(ctx context.Context, lease *batchLe
 
 	// If this fails, the lease keeps its old expiry. At worst, another instance publishes the same
 	// messages.
-	_ = f.outbox.dialect.transact(ctx, func(conn *sql.Conn) error {
-		return f.outbox.dialect.setLeaseExpiry(ctx, conn, lease.firstOffset, ttl)
+	_ = f.outbox.dialect.Transact(ctx, func(conn *sql.Conn) error {
+		return f.outbox.dialect.SetLeaseExpiry(ctx, conn, lease.firstOffset, ttl)
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 // The grace period has three parts: drainTime, lastMessageTime and cleanupTime, in that order.
@@ -169,11 +170,11 @@ func (p *Publisher) drain(ctx context.Context) drainStatus {
 // down before its scheduler has run at all.
 func (p *Publisher) drainDue(ctx context.Context) drainStatus {
 	m := &mover{outbox: p.outbox}
-	moved, err := m.moveDue(ctx, maxBatchMessages, nil)
+	moved, err := m.moveDue(ctx, dialect.MaxBatchMessages, nil)
 	if err != nil {
 		const text = "idempotency: Shutdown cannot check for delayed messages that are due; " +
 			"nothing is lost, and the next instance that runs with WithDelays will send them"
-		logs.To(p.outbox.logger).WarnContext(ctx, text, "table", p.outbox.delayed.tableName(), "err", err)
+		logs.To(p.outbox.logger).WarnContext(ctx, text, "table", p.outbox.delayed.TableName(), "err", err)
 		return drainIncomplete
 	}
 
@@ -195,7 +196,7 @@ func (p *Publisher) findLastOffset(ctx context.Context) (int64, bool) {
 			break
 		}
 
-		lastOffset, err := queryInTx(ctx, p.outbox, p.outbox.dialect.lastOffset)
+		lastOffset, err := queryInTx(ctx, p.outbox, p.outbox.dialect.LastOffset)
 		if err != nil {
 			// If the problem persists, counting the remaining messages will fail too and be logged.
 			continue

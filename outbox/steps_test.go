@@ -22,7 +22,6 @@ import (
 // one at a time. It shares a simulated clock with the database.
 type stepper struct {
 	*Outbox
-	pg     postgreSQL
 	schema string
 	log    logtest.Log
 
@@ -46,33 +45,27 @@ func stepByStep(t *testing.T, test func(t *testing.T, s *stepper)) {
 			pgtest.AddClock(t, s.schema)
 
 			// With a table of claims, the stores of other tests don't list the outbox.
-			require.NoError(t, execute(t.Context(), s.admin, "create table idempotency_claim ()"))
+			require.NoError(t, errorOf(s.admin.ExecContext(t.Context(), "create table idempotency_claim ()")))
 			require.NoError(t, Migrate(t.Context(), s.admin, opts...))
-			require.NoError(t, execute(t.Context(), s.admin, `alter table idempotency_outbox
-				add constraint first_rule check (payload <> 'bad'), add check (payload <> 'worse')`))
+			require.NoError(t, errorOf(s.admin.ExecContext(t.Context(), `alter table idempotency_outbox
+				add constraint first_rule check (payload <> 'bad'), add check (payload <> 'worse')`)))
 		})
 
 		var err error
 		s.Outbox, err = New(t.Context(), s.pool.DB, opts...)
 		require.NoError(t, err)
-		s.pg = s.dialect.(postgreSQL)
 		test(t, s)
 	})
 }
 
-func (s *stepper) exec(t *testing.T, statement string, args ...any) {
-	t.Helper()
-	_, err := s.admin.ExecContext(t.Context(), s.pg.expand(statement), args...)
-	require.NoError(t, err)
+func (s *stepper) expand(statement string) string {
+	return strings.ReplaceAll(statement, "{table}", s.table)
 }
 
-// begin runs a statement in a transaction that it leaves open.
-func (s *stepper) begin(t *testing.T, statement string) *sql.Tx {
+func (s *stepper) exec(t *testing.T, statement string, args ...any) {
 	t.Helper()
-	tx, err := s.admin.BeginTx(t.Context(), nil)
+	_, err := s.admin.ExecContext(t.Context(), s.expand(statement), args...)
 	require.NoError(t, err)
-	require.NoError(t, execute(t.Context(), tx, s.pg.expand(statement)))
-	return tx
 }
 
 // reset empties both tables, and then stores a due message for each word, with IDs from one. The
@@ -89,16 +82,8 @@ func (s *stepper) moved(t *testing.T) []string {
 	t.Helper()
 	const query = `select coalesce(string_agg(encode(payload, 'escape'), ' ' order by "offset"), '') from {table}`
 	var words string
-	require.NoError(t, s.admin.QueryRowContext(t.Context(), s.pg.expand(query)).Scan(&words))
+	require.NoError(t, s.admin.QueryRowContext(t.Context(), s.expand(query)).Scan(&words))
 	return strings.Fields(words)
-}
-
-// first returns the first offset that a poll finds, or zero.
-func (s *stepper) first(t *testing.T) int {
-	t.Helper()
-	first, err := queryInTx(t.Context(), s.Outbox, s.dialect.firstOffset)
-	require.NoError(t, err)
-	return int(first.Int64)
 }
 
 func (s *stepper) useKeys() {

@@ -1,6 +1,9 @@
 // Package outboxes gives operators access to the tables of package outbox through a store. It
 // discovers the tables in the database's catalog, because the CLI runs separately from the service
 // that knows their names.
+//
+// Package outbox/internal/dialect has the SQL that stores and forwards messages. Both packages know
+// the format of the lease on PostgreSQL, so a change to it has to be made in both.
 package outboxes
 
 import (

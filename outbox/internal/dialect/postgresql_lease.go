@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -8,14 +8,14 @@ import (
 
 // On PostgreSQL, the lease has no table of its own. It's a JSON object in the metadata column of
 // whichever message was first when the lease was taken. A late commit can put another message in
-// front of that one, so the queries search the first maxBatchMessages rows for the lease.
+// front of that one, so the queries search the first MaxBatchMessages rows for the lease.
 //
-// A [sequentialForwarder] finds its lease by the batch's first offset (takeBatch, setLeaseExpiry),
-// and a [keyedForwarder] by its owner ID (acquireOrRenewLease, releaseLease). The object's fields
+// A sequential forwarder finds its lease by the batch's first offset (TakeBatch, SetLeaseExpiry),
+// and a keyed forwarder by its owner ID (AcquireOrRenewLease, ReleaseLease). The object's fields
 // are:
 //
 //   - leased_until: the expiry, in Unix seconds.
-//   - owner: the owner ID, if a keyedForwarder has the lease.
+//   - owner: the owner ID, if a keyed forwarder has the lease.
 //   - batch: the batch's first offset, if a discard has moved the lease to a later message.
 //
 // In a query, [postgreSQL.expand] replaces {newLease} and {isLeased} with these expressions.
@@ -55,10 +55,10 @@ const pgTakeBatchQuery = `with next as (
 	where next.size <= $3 or next."offset" = lease."offset" order by next."offset"`
 
 func (p postgreSQL) buildTakeBatch() (string, []any) {
-	return p.fromStart(pgTakeBatchQuery, leaseDuration.Seconds(), maxBatchMessages, maxBatchBytes)
+	return p.fromStart(pgTakeBatchQuery, LeaseDuration.Seconds(), MaxBatchMessages, MaxBatchBytes)
 }
 
-func (p postgreSQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
+func (p postgreSQL) TakeBatch(ctx context.Context, q Querier) ([]Message, error) {
 	var hasLock bool
 	if err := q.QueryRowContext(ctx, pgTryLockQuery, p.table).Scan(&hasLock); err != nil {
 		return nil, err
@@ -69,7 +69,7 @@ func (p postgreSQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, 
 
 	// This also moves the bookmark past the previous batch.
 	waiting, err := p.searchRange(ctx, q)
-	if err != nil || waiting.isEmpty() {
+	if err != nil || waiting.IsEmpty() {
 		return nil, err
 	}
 
@@ -77,7 +77,7 @@ func (p postgreSQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, 
 	return queryMessages(ctx, q, query, args...)
 }
 
-func (p postgreSQL) setLeaseExpiry(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
+func (p postgreSQL) SetLeaseExpiry(ctx context.Context, q Querier, firstOffset int64, ttl time.Duration) error {
 	const query = `update {table} set metadata = {newLease} where "offset" = $2`
 
 	rowExists, err := execAffected(ctx, q, p.expand(query), ttl.Seconds(), firstOffset)
@@ -90,21 +90,21 @@ func (p postgreSQL) setLeaseExpiry(ctx context.Context, q querier, firstOffset i
 	return nil
 }
 
-// setMovedLeaseExpiry is setLeaseExpiry for a batch whose first message an operator has discarded.
+// setMovedLeaseExpiry is SetLeaseExpiry for a batch whose first message an operator has discarded.
 // Discarding moves the lease to a later message and records the original offset under "batch".
-func (p postgreSQL) setMovedLeaseExpiry(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
+func (p postgreSQL) setMovedLeaseExpiry(ctx context.Context, q Querier, firstOffset int64, ttl time.Duration) error {
 	const query = `update {table} set metadata = (metadata::jsonb || {newLease}::jsonb)::json
 	where "offset" = any (array(select "offset" from {table} where "offset" >= $4 order by "offset" limit $2))
 		and metadata ->> 'batch' = $3`
 
 	batch := strconv.FormatInt(firstOffset, 10)
-	_, err := q.ExecContext(ctx, p.expand(query), ttl.Seconds(), maxBatchMessages, batch, firstOffset)
+	_, err := q.ExecContext(ctx, p.expand(query), ttl.Seconds(), MaxBatchMessages, batch, firstOffset)
 	return err
 }
 
-// acquireOrRenewLease puts the lease on the first message, where takeBatch will see it. Messages
+// AcquireOrRenewLease puts the lease on the first message, where TakeBatch will see it. Messages
 // that used to be first keep their copy of the lease until it's released or they're deleted.
-func (p postgreSQL) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (offsetRange, error) {
+func (p postgreSQL) AcquireOrRenewLease(ctx context.Context, q Querier, owner int64) (OffsetRange, error) {
 	// The query updates nothing if any of the first $2 messages is leased to someone other than $3.
 	const query = `with next as (
 		select "offset", metadata from {table} where "offset" between cast($4 as bigint) and cast($5 as bigint)
@@ -116,19 +116,19 @@ func (p postgreSQL) acquireOrRenewLease(ctx context.Context, q querier, owner in
 	// Wait for the lock, or the owner would lose its lease whenever another instance happened to be
 	// polling.
 	if _, err := q.ExecContext(ctx, pgLockQuery, p.table); err != nil {
-		return offsetRange{}, err
+		return OffsetRange{}, err
 	}
 
 	waiting, err := p.searchRange(ctx, q)
-	if err != nil || waiting.isEmpty() {
-		return offsetRange{}, err
+	if err != nil || waiting.IsEmpty() {
+		return OffsetRange{}, err
 	}
 
 	ownerText := strconv.FormatInt(owner, 10)
 	hasLease, err := execAffected(ctx, q, p.expand(query),
-		leaseDuration.Seconds(), maxBatchMessages, ownerText, waiting.first, waiting.last)
+		LeaseDuration.Seconds(), MaxBatchMessages, ownerText, waiting.First, waiting.Last)
 	if err != nil || !hasLease {
-		return offsetRange{}, err
+		return OffsetRange{}, err
 	}
 
 	// Without bookmarks, the search range has no end.
@@ -138,18 +138,18 @@ func (p postgreSQL) acquireOrRenewLease(ctx context.Context, q querier, owner in
 	return waiting, nil
 }
 
-func (p postgreSQL) releaseLease(ctx context.Context, q querier, owner int64) error {
+func (p postgreSQL) ReleaseLease(ctx context.Context, q Querier, owner int64) error {
 	const query = `update {table} set metadata = '{}'
 	where "offset" = any (array(select "offset" from {table} where "offset" between cast($3 as bigint) and cast($4 as bigint)
 			order by "offset" limit $1))
 		and metadata ->> 'owner' = $2`
 
 	waiting, err := p.searchRange(ctx, q)
-	if err != nil || waiting.isEmpty() {
+	if err != nil || waiting.IsEmpty() {
 		return err
 	}
 
 	ownerText := strconv.FormatInt(owner, 10)
-	_, err = q.ExecContext(ctx, p.expand(query), maxBatchMessages, ownerText, waiting.first, waiting.last)
+	_, err = q.ExecContext(ctx, p.expand(query), MaxBatchMessages, ownerText, waiting.First, waiting.Last)
 	return err
 }

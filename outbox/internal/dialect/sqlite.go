@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -16,8 +16,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
-// sqlite is the [dialect] for SQLite. The methods that delete messages or change the lease need the
-// database's write lock, which they request from [sqlite.transact].
+// sqlite is the [Dialect] for SQLite. The methods that delete messages or change the lease need the
+// database's write lock, which they request from [sqlite.Transact].
 //
 // Its statements ignore the cancellation of their context. A driver may close a connection after
 // interrupting it, which would destroy an in-memory database.
@@ -36,23 +36,23 @@ type sqlite struct {
 	writeConn atomic.Pointer[sql.Conn]
 }
 
-func migrateSQLite(ctx context.Context, db *sql.DB, cfg tableConfig) error {
-	migrationConfig := tables.Config{Logger: cfg.logger}
+func migrateSQLite(ctx context.Context, db *sql.DB, cfg Config) error {
+	migrationConfig := tables.Config{Logger: cfg.Logger}
 
-	err := cfg.migrationSet.Migrate(ctx, tables.SQLite{}, db, migrationConfig)
-	if err != nil || !cfg.hasDelays {
+	err := cfg.MigrationSet.Migrate(ctx, tables.SQLite{}, db, migrationConfig)
+	if err != nil || !cfg.HasDelays {
 		return err
 	}
-	return cfg.migrationSet.Delayed().Migrate(ctx, tables.SQLite{}, db, migrationConfig)
+	return cfg.MigrationSet.Delayed().Migrate(ctx, tables.SQLite{}, db, migrationConfig)
 }
 
-func openSQLite(ctx context.Context, db *sql.DB, cfg tableConfig) (dialect, error) {
+func openSQLite(ctx context.Context, db *sql.DB, cfg Config) (Dialect, error) {
 	pool, err := drivers.PoolOf(ctx, db)
 	if err != nil {
 		return nil, err
 	}
 
-	table, err := migrations.FindOnSQLite(ctx, pool, cfg.migrationSet)
+	table, err := migrations.FindOnSQLite(ctx, pool, cfg.MigrationSet)
 	if err != nil {
 		return nil, err
 	}
@@ -60,11 +60,11 @@ func openSQLite(ctx context.Context, db *sql.DB, cfg tableConfig) (dialect, erro
 	return &sqlite{pool: pool, table: table, writeQueue: conns.LimitOf(pool, conns.OneWriter)}, nil
 }
 
-func (s *sqlite) tableName() string {
+func (s *sqlite) TableName() string {
 	return s.table
 }
 
-func (s *sqlite) insert(ctx context.Context, tx any, envelopes [][]byte) (location, error) {
+func (s *sqlite) Insert(ctx context.Context, tx any, envelopes [][]byte) (Location, error) {
 	args := make([]any, len(envelopes))
 	for i, envelope := range envelopes {
 		args[i] = envelope
@@ -75,10 +75,10 @@ func (s *sqlite) insert(ctx context.Context, tx any, envelopes [][]byte) (locati
 }
 
 // runInsert runs an INSERT in the caller's transaction and returns that transaction's location.
-func (s *sqlite) runInsert(ctx context.Context, tx any, query string, args []any) (location, error) {
+func (s *sqlite) runInsert(ctx context.Context, tx any, query string, args []any) (Location, error) {
 	sqlTx, ok := tx.(*sql.Tx)
 	if !ok {
-		return location{}, fmt.Errorf("%w; the outbox needs a *sql.Tx on SQLite, got %T", idempotency.ErrNoTx, tx)
+		return Location{}, fmt.Errorf("%w; the outbox needs a *sql.Tx on SQLite, got %T", idempotency.ErrNoTx, tx)
 	}
 
 	if err := s.exec(ctx, sqlTx, query, args...); err != nil {
@@ -88,31 +88,31 @@ func (s *sqlite) runInsert(ctx context.Context, tx any, query string, args []any
 			err = fmt.Errorf("%w: %w; if the transaction is in a different database from the outbox, "+
 				"open and start a Publisher on that database too", idempotency.ErrSetup, err)
 		}
-		return location{}, err
+		return Location{}, err
 	}
 
-	return s.locate(ctx, sqlTx)
+	return s.Locate(ctx, sqlTx)
 }
 
-func (s *sqlite) locate(ctx context.Context, q querier) (location, error) {
+func (s *sqlite) Locate(ctx context.Context, q Querier) (Location, error) {
 	var file string
 	if err := s.queryRow(ctx, q, "select file from pragma_database_list where name = 'main'").Scan(&file); err != nil {
-		return location{}, err
+		return Location{}, err
 	}
 
 	// In-memory databases have no file, and tests may run many at once, so tell them apart by their
 	// pool.
 	if file == "" {
-		return location{server: fmt.Sprintf("memory of pool %p", s.pool)}, nil
+		return Location{Server: fmt.Sprintf("memory of pool %p", s.pool)}, nil
 	}
-	return location{database: file}, nil
+	return Location{Database: file}, nil
 }
 
 // checkWritable verifies that the table can be read and written, in a transaction from inReadTx. It
 // doesn't wait for the write lock, which a handler may hold for a long time.
 func (s *sqlite) checkWritable(ctx context.Context, conn *sql.Conn) error {
 	// No message has offset 0, so neither statement touches a row.
-	if _, err := s.load(ctx, conn, []int64{0}); err != nil {
+	if _, err := s.Load(ctx, conn, []int64{0}); err != nil {
 		return err
 	}
 
@@ -125,34 +125,34 @@ func (s *sqlite) checkWritable(ctx context.Context, conn *sql.Conn) error {
 	return err
 }
 
-func (s *sqlite) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
-	first, err := s.firstOffset(ctx, conn)
+func (s *sqlite) Peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+	first, err := s.FirstOffset(ctx, conn)
 	return first.Valid, err
 }
 
-func (s *sqlite) firstOffset(ctx context.Context, q querier) (sql.NullInt64, error) {
+func (s *sqlite) FirstOffset(ctx context.Context, q Querier) (sql.NullInt64, error) {
 	var first sql.NullInt64
 	err := s.queryRow(ctx, q, "select min(id) from {table}").Scan(&first)
 	return first, err
 }
 
-func (s *sqlite) lastOffset(ctx context.Context, q querier) (int64, error) {
+func (s *sqlite) LastOffset(ctx context.Context, q Querier) (int64, error) {
 	var last int64
 	err := s.queryRow(ctx, q, "select coalesce(max(id), 0) from {table}").Scan(&last)
 	return last, err
 }
 
-func (s *sqlite) list(ctx context.Context, q querier, after, last int64, limit int) ([]entry, error) {
+func (s *sqlite) List(ctx context.Context, q Querier, after, last int64, limit int) ([]Entry, error) {
 	const query = "select id, {stamp}, length(envelope) from {table} where id > ? and id <= ? order by id limit ?"
 	return queryEntries(context.WithoutCancel(ctx), q, s.expand(query), after, last, limit)
 }
 
-func (s *sqlite) load(ctx context.Context, q querier, offsets []int64) ([]storedMessage, error) {
+func (s *sqlite) Load(ctx context.Context, q Querier, offsets []int64) ([]Message, error) {
 	query := "select id, {stamp}, envelope from {table} where id in (" + joinInts(offsets) + ") order by id"
 	return queryMessages(context.WithoutCancel(ctx), q, s.expand(query))
 }
 
-func (s *sqlite) delete(ctx context.Context, q querier, published []rowID) error {
+func (s *sqlite) Delete(ctx context.Context, q Querier, published []RowID) error {
 	// The pairs alone wouldn't use the primary key.
 	offsets, pairs := joinRowIDs(published)
 	query := "delete from {table} where id in (" + offsets + ") and (id, {stamp}) in (values " + pairs + ")"
@@ -162,33 +162,33 @@ func (s *sqlite) delete(ctx context.Context, q querier, published []rowID) error
 
 	// A batch's lease is held under its first offset. This doesn't affect a lease held under an
 	// owner ID.
-	return s.releaseLease(ctx, q, published[0].offset)
+	return s.ReleaseLease(ctx, q, published[0].Offset)
 }
 
-func (s *sqlite) backlog(ctx context.Context, q querier) (backlogStats, error) {
+func (s *sqlite) Backlog(ctx context.Context, q Querier) (Backlog, error) {
 	// julianday counts in days, which the query converts to seconds.
 	const query = "select count(*), coalesce((julianday('now') - julianday(min(created_at))) * 86400, 0) from {table}"
 
-	var stats backlogStats
-	err := s.queryRow(ctx, q, query).Scan(&stats.messages, &stats.ageSeconds)
+	var stats Backlog
+	err := s.queryRow(ctx, q, query).Scan(&stats.Messages, &stats.AgeSeconds)
 	return stats, err
 }
 
 // execWrite runs a statement that needs the write lock, or returns errNeedsLock if q doesn't hold
 // it.
-func (s *sqlite) execWrite(ctx context.Context, q querier, statement string, args ...any) error {
+func (s *sqlite) execWrite(ctx context.Context, q Querier, statement string, args ...any) error {
 	if !s.hasWriteLock(q) {
 		return errNeedsLock
 	}
 	return s.exec(ctx, q, statement, args...)
 }
 
-func (s *sqlite) exec(ctx context.Context, q querier, statement string, args ...any) error {
+func (s *sqlite) exec(ctx context.Context, q Querier, statement string, args ...any) error {
 	_, err := q.ExecContext(context.WithoutCancel(ctx), s.expand(statement), args...)
 	return err
 }
 
-func (s *sqlite) queryRow(ctx context.Context, q querier, query string, args ...any) *sql.Row {
+func (s *sqlite) queryRow(ctx context.Context, q Querier, query string, args ...any) *sql.Row {
 	return q.QueryRowContext(context.WithoutCancel(ctx), s.expand(query), args...)
 }
 

@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -24,7 +24,7 @@ const (
 var errDelaysOnVitess = fmt.Errorf("%w: WithDelays doesn't work on Vitess, with or without shard keys, "+
 	"because the outbox can't move messages between tables atomically there; remove the option", idempotency.ErrSetup)
 
-// vitess is the [dialect] for MySQL behind vtgate, the Vitess proxy. Transactions aren't atomic
+// vitess is the [Dialect] for MySQL behind vtgate, the Vitess proxy. Transactions aren't atomic
 // across shards, so the forwarder's statements run in autocommit mode, and begin, commit and
 // rollback only change and restore session settings.
 type vitess struct {
@@ -74,27 +74,27 @@ func isKeyspaceSharded(ctx context.Context, db *sql.DB, tablePrefix string) (boo
 	return false, nil
 }
 
-func (vitess) openDelayed(context.Context, tableConfig) (delayedTable, error) {
+func (vitess) OpenDelayed(context.Context, Config) (DelayedTable, error) {
 	return nil, errDelaysOnVitess
 }
 
-func (v vitess) insert(ctx context.Context, tx any, envelopes [][]byte) (location, error) {
+func (v vitess) Insert(ctx context.Context, tx any, envelopes [][]byte) (Location, error) {
 	shardColumn, err := v.shardKeyColumn(ctx)
 	if err != nil {
-		return location{}, err
+		return Location{}, err
 	}
 
 	sqlTx, err := asMySQLTx(tx)
 	if err != nil {
-		return location{}, err
+		return Location{}, err
 	}
 
 	err = v.insertRows(ctx, sqlTx, envelopes, shardColumn)
 	if code, _ := drivers.MySQLCode(err); v.isSharded && code == codeNoDefault {
-		return location{}, fmt.Errorf("%w; add an auto_increment sequence for %s to the VSchema "+
+		return Location{}, fmt.Errorf("%w; add an auto_increment sequence for %s to the VSchema "+
 			"(see docs/guides/vitess.md#outbox-on-vitess)", err, v.table)
 	}
-	return location{}, err
+	return Location{}, err
 }
 
 // shardKeyColumn returns the column that routes a message to its transaction's shard. An unsharded
@@ -114,16 +114,16 @@ func (v vitess) shardKeyColumn(ctx context.Context) (extraColumn, error) {
 	return extraColumn{name: "shard_key", valueSQL: fmt.Sprintf("x'%x'", key)}, nil
 }
 
-// shardKeyContextKey is the context key for an explicit shard key. withShardKey sets it and
+// shardKeyContextKey is the context key for an explicit shard key. WithShardKey sets it and
 // shardKeyFrom reads it. It can't be an argument because Watermill fixes the signature of Publish.
 type shardKeyContextKey struct{}
 
-// withShardKey returns a context in which Vitess stores messages on the shard of key.
-func withShardKey(ctx context.Context, key string) context.Context {
+// WithShardKey returns a context in which Vitess stores messages on the shard of key.
+func WithShardKey(ctx context.Context, key string) context.Context {
 	return context.WithValue(ctx, shardKeyContextKey{}, key)
 }
 
-// shardKeyFrom returns the shard key set by withShardKey, or else that of the event being handled.
+// shardKeyFrom returns the shard key set by WithShardKey, or else that of the event being handled.
 func shardKeyFrom(ctx context.Context) (string, bool) {
 	if key, ok := ctx.Value(shardKeyContextKey{}).(string); ok {
 		return key, true
@@ -134,13 +134,13 @@ func shardKeyFrom(ctx context.Context) (string, bool) {
 	return tables.ShardKeyOf(event.EventID)
 }
 
-// locate always returns the zero location, because each shard has its own server.
-func (vitess) locate(context.Context, querier) (location, error) {
-	return location{}, nil
+// Locate always returns the zero location, because each shard has its own server.
+func (vitess) Locate(context.Context, Querier) (Location, error) {
+	return Location{}, nil
 }
 
-// transact has to be repeated here, since [mySQL.transact] would use MySQL's begin and commit.
-func (v vitess) transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
+// Transact has to be repeated here, since [mySQL.Transact] would use MySQL's begin and commit.
+func (v vitess) Transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
 	return v.transactWith(ctx, v, fn)
 }
 
@@ -158,9 +158,9 @@ func (v vitess) rollback(ctx context.Context, conn *sql.Conn) error {
 	return v.commit(ctx, conn)
 }
 
-// peek is like [mySQL.peek], except that vtgate always queries the primary and supports only a
+// Peek is like [mySQL.Peek], except that vtgate always queries the primary and supports only a
 // plain ROLLBACK.
-func (v vitess) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+func (v vitess) Peek(ctx context.Context, conn *sql.Conn) (bool, error) {
 	var first sql.NullInt64
 	var hasAutocommit bool
 	err := conn.QueryRowContext(ctx, v.expand("select min(id), @@autocommit from {table}")).Scan(&first, &hasAutocommit)
@@ -173,13 +173,13 @@ func (v vitess) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
 	return first.Valid, err
 }
 
-func (v vitess) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
+func (v vitess) TakeBatch(ctx context.Context, q Querier) ([]Message, error) {
 	const takeQuery = `update {table}_lease set message_id = %d, held_until = utc_timestamp(6) + interval %d second
 		where id = 1 and held_until <= utc_timestamp(6)`
 
 	// Shards respond at different times, so stop at the message that's last right now. Otherwise, a
 	// later message could overtake one that was still uncommitted when its shard responded.
-	last, err := v.lastOffset(ctx, q)
+	last, err := v.LastOffset(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -190,34 +190,34 @@ func (v vitess) takeBatch(ctx context.Context, q querier) ([]storedMessage, erro
 	}
 	firstOffset := offsets[0]
 
-	hasLease, err := execAffected(ctx, q, v.expand(takeQuery, firstOffset, int(leaseDuration.Seconds())))
+	hasLease, err := execAffected(ctx, q, v.expand(takeQuery, firstOffset, int(LeaseDuration.Seconds())))
 	if err != nil || !hasLease {
 		return nil, err
 	}
 
-	messages, err := v.load(ctx, q, offsets)
+	messages, err := v.Load(ctx, q, offsets)
 	if err != nil {
 		return nil, err
 	}
 
 	// The previous holder may have deleted the first message since it was listed. Its offset
 	// identifies the new lease, so the caller wouldn't be able to renew or release it.
-	if len(messages) == 0 || messages[0].offset != firstOffset {
-		return nil, v.releaseLease(ctx, q, firstOffset)
+	if len(messages) == 0 || messages[0].Offset != firstOffset {
+		return nil, v.ReleaseLease(ctx, q, firstOffset)
 	}
 	return messages, nil
 }
 
-func (v vitess) load(ctx context.Context, q querier, offsets []int64) ([]storedMessage, error) {
+func (v vitess) Load(ctx context.Context, q Querier, offsets []int64) ([]Message, error) {
 	// The OLAP workload streams the result, which may exceed a tablet's limit of 16 MB. commit and
 	// rollback restore the setting.
 	if err := execute(ctx, q, "set workload = 'olap'"); err != nil {
 		return nil, err
 	}
-	return v.mySQL.load(ctx, q, offsets)
+	return v.mySQL.Load(ctx, q, offsets)
 }
 
-func (v vitess) delete(ctx context.Context, q querier, published []rowID) error {
+func (v vitess) Delete(ctx context.Context, q Querier, published []RowID) error {
 	// The index hint prevents a table scan, which would wait for handlers that haven't committed
 	// yet.
 	const query = `delete /*+ index(%s primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from {table} where %s`
@@ -232,17 +232,17 @@ func (v vitess) delete(ctx context.Context, q querier, published []rowID) error 
 
 	// A batch's lease is held under its first offset. This doesn't affect a lease held under an
 	// owner ID.
-	return v.releaseLease(ctx, q, published[0].offset)
+	return v.ReleaseLease(ctx, q, published[0].Offset)
 }
 
-func (v vitess) backlog(ctx context.Context, q querier) (backlogStats, error) {
+func (v vitess) Backlog(ctx context.Context, q Querier) (Backlog, error) {
 	// vtgate can't compute the age, so each shard does, and vtgate only takes the maximum.
 	const query = "select count(*), max(timestampdiff(second, created_at, utc_timestamp(6))) from {table}"
 
 	var messages int
 	var age sql.NullFloat64
 	err := q.QueryRowContext(ctx, v.expand(query)).Scan(&messages, &age)
-	return backlogStats{messages: messages, ageSeconds: age.Float64}, err
+	return Backlog{Messages: messages, AgeSeconds: age.Float64}, err
 }
 
 // isLeaseMissingFromVSchema reports whether err means that vtgate doesn't know the lease table.

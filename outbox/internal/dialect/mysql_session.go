@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -11,7 +11,7 @@ const (
 	//
 	//   - A short lock_wait_timeout makes a locked table cause an error rather than a silent stall.
 	//   - A short wait_timeout frees the locks of an instance whose host has disappeared.
-	//   - sql_safe_updates is off, or MariaDB would reject the join in [mySQL.delete].
+	//   - sql_safe_updates is off, or MariaDB would reject the join in [mySQL.Delete].
 	//   - timestamp is reset, since a fixed value would freeze the lease's clock.
 	mySQLOverrideSettings = mySQLSaveSettings + `,
 			lock_wait_timeout = 5, wait_timeout = 10, sql_safe_updates = 0, timestamp = default`
@@ -31,7 +31,7 @@ const (
 	mySQLRollback = "rollback and no chain no release"
 )
 
-func (m mySQL) transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
+func (m mySQL) Transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
 	return m.transactWith(ctx, m, fn)
 }
 

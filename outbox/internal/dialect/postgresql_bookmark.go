@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -45,7 +45,7 @@ type bookmark struct {
 // these limits. The minimum makes a scan due each time an idle forwarder polls in a transaction.
 const (
 	fullScanSpacing     = 50
-	minFullScanInterval = txPollInterval - time.Second
+	minFullScanInterval = TxPollInterval - time.Second
 	maxFullScanInterval = 5 * time.Minute
 )
 
@@ -101,7 +101,7 @@ const pgStartQuery = `select case when epoch = {savedEpoch} and sequence_value >
 const pgStartSubquery = `(with server as (` + pgServerQuery + `)
 		` + pgStartQuery + `)`
 
-// pgRangeQuery selects the [offsetRange] and the fields of a new [bookmark]. Its arguments are the
+// pgRangeQuery selects the [OffsetRange] and the fields of a new [bookmark]. Its arguments are the
 // epoch, sequenceValue, floor and snapshot of the previous one.
 const pgRangeQuery = `with server as materialized (
 		` + pgServerQuery + `
@@ -120,7 +120,7 @@ const pgRangeQuery = `with server as materialized (
 // A peek runs without the outbox's planner settings, so each subquery is ordered by the index that
 // it should use. The first branch never runs, and disappears once the planner knows $1. It only
 // makes a generic plan look too expensive, so that the server plans every peek afresh even if the
-// driver prepares it. See [postgreSQL.peek] for why that matters. A session that forces generic
+// driver prepares it. See [postgreSQL.Peek] for why that matters. A session that forces generic
 // plans has to poll in a transaction instead.
 const pgBookmarkPeek = `case
 	when $1::bigint is null then (select count(*)::int from generate_series(1, 1000000))
@@ -160,23 +160,23 @@ func newBookmarker(table, epoch, sequenceValue string) *bookmarker {
 
 // advance returns the range of the waiting messages and moves the bookmark up to them. It must run
 // in one of the outbox's own transactions, whose settings make the planner use the indexes.
-func (b *bookmarker) advance(ctx context.Context, q querier) (offsetRange, error) {
+func (b *bookmarker) advance(ctx context.Context, q Querier) (OffsetRange, error) {
 	startedAt := time.Now()
 	previous := tableStart()
 	if current := b.current.Load(); current != nil && startedAt.Before(current.fullScanAt) {
 		previous = *current
 	}
 
-	var waiting offsetRange
+	var waiting OffsetRange
 	next := bookmark{fullScanAt: previous.fullScanAt}
 	row := q.QueryRowContext(ctx, b.rangeQuery, previous.args()...)
-	if err := row.Scan(&waiting.first, &waiting.last, &next.epoch, &next.sequenceValue, &next.snapshot); err != nil {
-		return offsetRange{}, err
+	if err := row.Scan(&waiting.First, &waiting.Last, &next.epoch, &next.sequenceValue, &next.snapshot); err != nil {
+		return OffsetRange{}, err
 	}
 
 	next.floor = next.sequenceValue + 1
-	if !waiting.isEmpty() {
-		next.floor = min(next.floor, waiting.first.Int64)
+	if !waiting.IsEmpty() {
+		next.floor = min(next.floor, waiting.First.Int64)
 	}
 
 	if next.fullScanAt.IsZero() {

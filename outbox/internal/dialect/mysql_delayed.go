@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -13,18 +13,18 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
-// mySQLDelayed is the [delayedTable] for MySQL and MariaDB. See [mySQL] for why values are
+// mySQLDelayed is the [DelayedTable] for MySQL and MariaDB. See [mySQL] for why values are
 // formatted into the statements rather than bound.
 type mySQLDelayed struct {
 	outbox mySQL
 }
 
-func (m mySQL) openDelayed(ctx context.Context, cfg tableConfig) (delayedTable, error) {
+func (m mySQL) OpenDelayed(ctx context.Context, cfg Config) (DelayedTable, error) {
 	d := mySQLDelayed{outbox: m}
 
-	err := execute(ctx, m.db, cfg.migrationSet.Delayed().Probe(m.schema))
+	err := execute(ctx, m.db, cfg.MigrationSet.Delayed().Probe(m.schema))
 	if code, _ := drivers.MySQLCode(err); code == sqlstate.NoTable {
-		return nil, migrations.MissingOutboxError(d.tableName())
+		return nil, migrations.MissingOutboxError(d.TableName())
 	}
 	if err != nil {
 		return nil, tables.AsWriteSetupError(ctx, err)
@@ -32,60 +32,60 @@ func (m mySQL) openDelayed(ctx context.Context, cfg tableConfig) (delayedTable, 
 	return d, nil
 }
 
-func (d mySQLDelayed) tableName() string {
+func (d mySQLDelayed) TableName() string {
 	return d.outbox.table + migrations.DelayedSuffix
 }
 
-func (d mySQLDelayed) insert(ctx context.Context, tx any, messages []encodedMessage) (location, error) {
+func (d mySQLDelayed) Insert(ctx context.Context, tx any, messages []EncodedMessage) (Location, error) {
 	sqlTx, err := asMySQLTx(tx)
 	if err != nil {
-		return location{}, err
+		return Location{}, err
 	}
 
 	if err := d.outbox.runInsert(ctx, sqlTx, d.buildInsert(messages)); err != nil {
-		return location{}, err
+		return Location{}, err
 	}
 
 	return d.outbox.locateInsert(ctx, sqlTx)
 }
 
-func (d mySQLDelayed) insertInOwnTx(ctx context.Context, conn *sql.Conn, messages []encodedMessage) error {
+func (d mySQLDelayed) InsertInOwnTx(ctx context.Context, conn *sql.Conn, messages []EncodedMessage) error {
 	return d.outbox.runInsert(ctx, conn, d.buildInsert(messages))
 }
 
-// buildInsert converts the due times to the database's clock, as [delayedTable] explains.
-func (d mySQLDelayed) buildInsert(messages []encodedMessage) string {
+// buildInsert converts the due times to the database's clock, as [DelayedTable] explains.
+func (d mySQLDelayed) buildInsert(messages []EncodedMessage) string {
 	const row = "(timestamp '%s.5' + interval round(timestampdiff(microsecond, '%s', utc_timestamp(6)) / 1e6) second, %s)"
 
 	now := time.Now().UTC().Format(tables.MySQLTimeLayout)
 	rows := make([]string, len(messages))
 	for i, msg := range messages {
-		rows[i] = fmt.Sprintf(row, msg.dueAt.UTC().Format(time.DateTime), now, mySQLBytes(msg.envelope))
+		rows[i] = fmt.Sprintf(row, msg.DueAt.UTC().Format(time.DateTime), now, mySQLBytes(msg.Envelope))
 	}
 
-	return "insert into " + d.tableName() + " (due_at, envelope) values " + strings.Join(rows, ", ")
+	return "insert into " + d.TableName() + " (due_at, envelope) values " + strings.Join(rows, ", ")
 }
 
-func (d mySQLDelayed) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
-	return peekOnMySQL(ctx, conn, d.tableName(), d.expand("case when min(due_at) <= {nextCheck} then 1 end"))
+func (d mySQLDelayed) Peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+	return peekOnMySQL(ctx, conn, d.TableName(), d.expand("case when min(due_at) <= {nextCheck} then 1 end"))
 }
 
-// lock borrows the row of the outbox's lease, without taking the lease. Locking the due messages
+// Lock borrows the row of the outbox's lease, without taking the lease. Locking the due messages
 // themselves would mean waiting for handlers that haven't committed yet.
-func (d mySQLDelayed) lock(ctx context.Context, q querier) error {
+func (d mySQLDelayed) Lock(ctx context.Context, q Querier) error {
 	var id int
 	return q.QueryRowContext(ctx, d.expand("select id from {table}_lease limit 1 for update")).Scan(&id)
 }
 
-func (d mySQLDelayed) list(ctx context.Context, q querier, limit int) ([]delayedEntry, error) {
+func (d mySQLDelayed) List(ctx context.Context, q Querier, limit int) ([]DelayedEntry, error) {
 	const query = `select id, length(envelope),
 			timestampdiff(microsecond, '1970-01-01', due_at), timestampdiff(microsecond, '1970-01-01', utc_timestamp(6))
 		from {delayed} force index (due) where due_at <= {nextCheck} order by due_at, id limit %d`
 	return queryDelayedEntries(ctx, q, d.expand(fmt.Sprintf(query, limit)))
 }
 
-func (d mySQLDelayed) move(ctx context.Context, q querier, ids []int64) (offsetRange, error) {
-	// The join forces primary key lookups, as in [mySQL.delete]. Its condition is a WHERE clause
+func (d mySQLDelayed) Move(ctx context.Context, q Querier, ids []int64) (OffsetRange, error) {
+	// The join forces primary key lookups, as in [mySQL.Delete]. Its condition is a WHERE clause
 	// because the dry run can't turn off sql_safe_updates, under which MariaDB demands one.
 	const (
 		join        = "(%s) batch straight_join {delayed} force index (primary) where {delayed}.id = batch.id"
@@ -101,13 +101,13 @@ func (d mySQLDelayed) move(ctx context.Context, q querier, ids []int64) (offsetR
 
 	err := execute(ctx, q, d.expand(fmt.Sprintf(copyQuery, batch)), d.expand(fmt.Sprintf(deleteQuery, batch)))
 	if err != nil {
-		return offsetRange{}, err
+		return OffsetRange{}, err
 	}
 
 	// Despite its name, last_insert_id returns the first ID of a statement's rows.
-	var offsets offsetRange
+	var offsets OffsetRange
 	query := d.expand("select last_insert_id(), max(id) from {table} limit 1")
-	err = q.QueryRowContext(ctx, query).Scan(&offsets.first, &offsets.last)
+	err = q.QueryRowContext(ctx, query).Scan(&offsets.First, &offsets.Last)
 	return offsets, err
 }
 
@@ -115,7 +115,7 @@ func (d mySQLDelayed) move(ctx context.Context, q querier, ids []int64) (offsetR
 func (d mySQLDelayed) expand(statement string) string {
 	return tables.Placeholders{
 		"table":     d.outbox.table,
-		"delayed":   d.tableName(),
+		"delayed":   d.TableName(),
 		"nextCheck": fmt.Sprintf("utc_timestamp(6) + interval %d second", dueCheckSeconds),
 	}.Expand(statement)
 }

@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -11,8 +11,8 @@ import (
 // an owner ID. Releasing the lease deletes the row, so an expired row means that its holder hasn't
 // finished.
 //
-// A [sequentialForwarder] uses takeBatch and setLeaseExpiry, where a ttl of zero releases the
-// lease. A [keyedForwarder] uses acquireOrRenewLease and releaseLease.
+// A sequential forwarder uses TakeBatch and SetLeaseExpiry, where a ttl of zero releases the
+// lease. A keyed forwarder uses AcquireOrRenewLease and ReleaseLease.
 
 // leaseState says whether another holder has the lease.
 type leaseState int
@@ -23,7 +23,7 @@ const (
 	leaseExpired
 )
 
-func (s *sqlite) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
+func (s *sqlite) TakeBatch(ctx context.Context, q Querier) ([]Message, error) {
 	state, err := s.readLease(ctx, q, noOwner)
 	if err != nil || state == leaseHeld {
 		return nil, err
@@ -40,45 +40,45 @@ func (s *sqlite) takeBatch(ctx context.Context, q querier) ([]storedMessage, err
 	if err := s.writeLease(ctx, q, offsets[0]); err != nil {
 		return nil, err
 	}
-	return s.load(ctx, q, offsets)
+	return s.Load(ctx, q, offsets)
 }
 
-func (s *sqlite) setLeaseExpiry(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
+func (s *sqlite) SetLeaseExpiry(ctx context.Context, q Querier, firstOffset int64, ttl time.Duration) error {
 	if ttl == 0 {
-		return s.releaseLease(ctx, q, firstOffset)
+		return s.ReleaseLease(ctx, q, firstOffset)
 	}
 
 	const query = "update {table}_lease set held_until = {time ?} where holder = ?"
 	return s.execWrite(ctx, q, query, int(ttl.Seconds()), firstOffset)
 }
 
-func (s *sqlite) acquireOrRenewLease(ctx context.Context, q querier, owner int64) (offsetRange, error) {
+func (s *sqlite) AcquireOrRenewLease(ctx context.Context, q Querier, owner int64) (OffsetRange, error) {
 	state, err := s.readLease(ctx, q, owner)
 	if err != nil || state == leaseHeld {
-		return offsetRange{}, err
+		return OffsetRange{}, err
 	}
 
 	waiting, err := offsetsUpToLast(ctx, s, q)
-	if err != nil || waiting.isEmpty() {
-		return offsetRange{}, err
+	if err != nil || waiting.IsEmpty() {
+		return OffsetRange{}, err
 	}
 
 	if err := s.requireWriteLock(q, state); err != nil {
-		return offsetRange{}, err
+		return OffsetRange{}, err
 	}
 	if err := s.writeLease(ctx, q, owner); err != nil {
-		return offsetRange{}, err
+		return OffsetRange{}, err
 	}
 	return waiting, nil
 }
 
-func (s *sqlite) releaseLease(ctx context.Context, q querier, holder int64) error {
+func (s *sqlite) ReleaseLease(ctx context.Context, q Querier, holder int64) error {
 	return s.execWrite(ctx, q, "delete from {table}_lease where holder = ?", holder)
 }
 
 // readLease returns the lease's state, treating owner's own lease as free. It needs no write lock,
 // so an instance that's standing by never does more than read.
-func (s *sqlite) readLease(ctx context.Context, q querier, owner int64) (leaseState, error) {
+func (s *sqlite) readLease(ctx context.Context, q Querier, owner int64) (leaseState, error) {
 	const query = "select max(held_until > {time 0}) from {table}_lease where holder <> ?"
 
 	// The result is NULL if there's no other holder, and false if that holder's lease has expired.
@@ -97,10 +97,10 @@ func (s *sqlite) readLease(ctx context.Context, q querier, owner int64) (leaseSt
 	}
 }
 
-// requireWriteLock returns an error that makes [sqlite.transact] start over with the write lock,
+// requireWriteLock returns an error that makes [sqlite.Transact] start over with the write lock,
 // unless q already has it. An expired lease has its own error because its holder may only be
 // waiting for that lock; see [takeoverDelay].
-func (s *sqlite) requireWriteLock(q querier, state leaseState) error {
+func (s *sqlite) requireWriteLock(q Querier, state leaseState) error {
 	switch {
 	case s.hasWriteLock(q):
 		return nil
@@ -117,11 +117,11 @@ func (s *sqlite) requireWriteLock(q querier, state leaseState) error {
 // same millisecond wouldn't. The commit therefore syncs the log to disk, including any messages
 // that the service committed with a weaker synchronous setting, so a power failure can't undo a
 // transaction whose messages have been published.
-func (s *sqlite) writeLease(ctx context.Context, q querier, holder int64) error {
+func (s *sqlite) writeLease(ctx context.Context, q Querier, holder int64) error {
 	if err := s.exec(ctx, q, "delete from {table}_lease"); err != nil {
 		return err
 	}
 
 	const query = "insert into {table}_lease (holder, held_until) values (?, {time ?})"
-	return s.exec(ctx, q, query, holder, int(leaseDuration.Seconds()))
+	return s.exec(ctx, q, query, holder, int(LeaseDuration.Seconds()))
 }

@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -24,18 +24,18 @@ const (
 )
 
 // A method of [sqlite] returns one of these errors, before changing anything, if it can't continue
-// without the write lock. [sqlite.transact] handles them, so they never reach the forwarder.
+// without the write lock. [sqlite.Transact] handles them, so they never reach the forwarder.
 var (
 	errNeedsLock            = errors.New("the statement needs the write lock")
 	errNeedsLockForTakeover = fmt.Errorf("%w to replace an expired lease", errNeedsLock)
 )
 
-// transact first runs fn without the write lock, so that an idle forwarder doesn't compete with
-// handlers for it. If fn needs the lock, transact runs fn again in a transaction that takes the
+// Transact first runs fn without the write lock, so that an idle forwarder doesn't compete with
+// handlers for it. If fn needs the lock, Transact runs fn again in a transaction that takes the
 // lock up front, because SQLite doesn't let a transaction wait for the lock once it has read.
 //
 // The connection is never discarded after an error, since the database may be in memory.
-func (s *sqlite) transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
+func (s *sqlite) Transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
 	err := s.inReadTx(ctx, fn)
 	switch {
 	case errors.Is(err, errNeedsLockForTakeover):
@@ -47,7 +47,7 @@ func (s *sqlite) transact(ctx context.Context, fn func(conn *sql.Conn) error) er
 	}
 }
 
-func (s *sqlite) peekConn(ctx context.Context) (*sql.Conn, error) {
+func (s *sqlite) PeekConn(ctx context.Context) (*sql.Conn, error) {
 	return s.pool.Conn(ctx)
 }
 
@@ -130,8 +130,8 @@ func (s *sqlite) letHolderFinish(ctx context.Context, conn *sql.Conn) error {
 	return ctx.Err()
 }
 
-func (s *sqlite) hasWriteLock(q querier) bool {
-	return q == querier(s.writeConn.Load())
+func (s *sqlite) hasWriteLock(q Querier) bool {
+	return q == Querier(s.writeConn.Load())
 }
 
 // begin waits for the write lock and begins a transaction that holds it.

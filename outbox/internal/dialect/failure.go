@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -8,31 +8,31 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
-func (p postgreSQL) failureWriter() outboxes.FailureWriter {
+func (p postgreSQL) FailureWriter() outboxes.FailureWriter {
 	return outboxes.NewFailureWriter(tables.PostgreSQL{}, p.table, false)
 }
 
-func (m mySQL) failureWriter() outboxes.FailureWriter {
+func (m mySQL) FailureWriter() outboxes.FailureWriter {
 	return outboxes.NewFailureWriter(tables.MySQL{}, m.table, false)
 }
 
-func (v vitess) failureWriter() outboxes.FailureWriter {
+func (v vitess) FailureWriter() outboxes.FailureWriter {
 	return outboxes.NewFailureWriter(v.session, v.table, v.isSharded)
 }
 
-func (s *sqlite) failureWriter() outboxes.FailureWriter {
+func (s *sqlite) FailureWriter() outboxes.FailureWriter {
 	return outboxes.NewFailureWriter(tables.SQLite{}, s.table, false)
 }
 
-func (postgreSQL) failureSession(conn *sql.Conn) outboxes.Session {
+func (postgreSQL) FailureSession(conn *sql.Conn) outboxes.Session {
 	return postgreSQLFailureSession{conn: conn}
 }
 
-func (mySQL) failureSession(conn *sql.Conn) outboxes.Session {
+func (mySQL) FailureSession(conn *sql.Conn) outboxes.Session {
 	return mySQLFailureSession{conn: conn}
 }
 
-func (s *sqlite) failureSession(conn *sql.Conn) outboxes.Session {
+func (s *sqlite) FailureSession(conn *sql.Conn) outboxes.Session {
 	return sqliteFailureSession{outbox: s, conn: conn}
 }
 

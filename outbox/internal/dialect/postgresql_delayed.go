@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -11,42 +11,42 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
-// postgreSQLDelayed is the [delayedTable] for PostgreSQL.
+// postgreSQLDelayed is the [DelayedTable] for PostgreSQL.
 type postgreSQLDelayed struct {
 	outbox postgreSQL
 }
 
 // migratePostgreSQLDelayed creates the table next to the outbox, which isn't always in the first
 // schema of the search path.
-func migratePostgreSQLDelayed(ctx context.Context, db *sql.DB, cfg tableConfig) error {
-	schema, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), cfg.schema, cfg.migrationSet)
+func migratePostgreSQLDelayed(ctx context.Context, db *sql.DB, cfg Config) error {
+	schema, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), cfg.Schema, cfg.MigrationSet)
 	if err != nil {
 		return err
 	}
 
-	migrationConfig := tables.Config{Schema: tables.Unquote(schema), Logger: cfg.logger}
-	return cfg.migrationSet.Delayed().Migrate(ctx, tables.PostgreSQL{}, db, migrationConfig)
+	migrationConfig := tables.Config{Schema: tables.Unquote(schema), Logger: cfg.Logger}
+	return cfg.MigrationSet.Delayed().Migrate(ctx, tables.PostgreSQL{}, db, migrationConfig)
 }
 
-func (p postgreSQL) openDelayed(ctx context.Context, cfg tableConfig) (delayedTable, error) {
-	schema := tables.Unquote(strings.TrimSuffix(p.table, cfg.migrationSet.Table))
-	if _, err := migrations.FindOnPostgreSQL(ctx, p.db, cfg.log(), schema, cfg.migrationSet.Delayed()); err != nil {
+func (p postgreSQL) OpenDelayed(ctx context.Context, cfg Config) (DelayedTable, error) {
+	schema := tables.Unquote(strings.TrimSuffix(p.table, cfg.MigrationSet.Table))
+	if _, err := migrations.FindOnPostgreSQL(ctx, p.db, cfg.log(), schema, cfg.MigrationSet.Delayed()); err != nil {
 		return nil, err
 	}
 
 	d := postgreSQLDelayed{outbox: p}
-	if err := migrations.RequireCitusTrigger(ctx, p.db, cfg.log(), d.tableName()); err != nil {
+	if err := migrations.RequireCitusTrigger(ctx, p.db, cfg.log(), d.TableName()); err != nil {
 		return nil, err
 	}
 	return d, nil
 }
 
-func (d postgreSQLDelayed) tableName() string {
+func (d postgreSQLDelayed) TableName() string {
 	return d.outbox.table + migrations.DelayedSuffix
 }
 
 // pgInsertDelayedQuery stores messages and returns their location. It treats other databases just
-// as [pgInsertQuery] does. $3 is this process's time in microseconds, and [delayedTable] explains
+// as [pgInsertQuery] does. $3 is this process's time in microseconds, and [DelayedTable] explains
 // the conversion.
 const pgInsertDelayedQuery = `insert into %s (due_at, envelope)
 	select to_timestamp(due + round(date_part('epoch', statement_timestamp()) - $3::bigint / 1e6) + 0.5), envelope
@@ -55,47 +55,47 @@ const pgInsertDelayedQuery = `insert into %s (due_at, envelope)
 		else pg_sequence_last_value(pg_get_serial_sequence($2, 'id')::regclass) is not null end)
 	returning ` + pgLocationColumns
 
-func (d postgreSQLDelayed) insert(ctx context.Context, tx any, messages []encodedMessage) (location, error) {
+func (d postgreSQLDelayed) Insert(ctx context.Context, tx any, messages []EncodedMessage) (Location, error) {
 	query, args := d.buildInsert(messages)
 	return d.outbox.runInsert(ctx, tx, query, args)
 }
 
-func (d postgreSQLDelayed) insertInOwnTx(ctx context.Context, conn *sql.Conn, messages []encodedMessage) error {
+func (d postgreSQLDelayed) InsertInOwnTx(ctx context.Context, conn *sql.Conn, messages []EncodedMessage) error {
 	query, args := d.buildInsert(messages)
 
 	// Reading the result confirms that the query's condition let the messages through.
-	var loc location
-	return conn.QueryRowContext(ctx, query, args...).Scan(&loc.server, &loc.database)
+	var loc Location
+	return conn.QueryRowContext(ctx, query, args...).Scan(&loc.Server, &loc.Database)
 }
 
-func (d postgreSQLDelayed) buildInsert(messages []encodedMessage) (string, []any) {
+func (d postgreSQLDelayed) buildInsert(messages []EncodedMessage) (string, []any) {
 	args := make([]any, 0, 3+2*len(messages))
-	args = append(args, d.outbox.database, d.tableName(), time.Now().UnixMicro())
+	args = append(args, d.outbox.database, d.TableName(), time.Now().UnixMicro())
 
 	rows := make([]string, len(messages))
 	for i, msg := range messages {
-		args = append(args, msg.dueAt.Unix(), msg.envelope)
+		args = append(args, msg.DueAt.Unix(), msg.Envelope)
 		rows[i] = fmt.Sprintf("($%d::bigint, $%d::bytea)", len(args)-1, len(args))
 	}
 
-	return fmt.Sprintf(pgInsertDelayedQuery, d.tableName(), strings.Join(rows, ", ")), args
+	return fmt.Sprintf(pgInsertDelayedQuery, d.TableName(), strings.Join(rows, ", ")), args
 }
 
-// peek uses Exec for the same reason as [postgreSQL.peek]. It compares the time outside the
+// Peek uses Exec for the same reason as [postgreSQL.Peek]. It compares the time outside the
 // subquery, so that the planner uses the index no matter how many messages it expects to be due.
-func (d postgreSQLDelayed) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+func (d postgreSQLDelayed) Peek(ctx context.Context, conn *sql.Conn) (bool, error) {
 	const query = `select 1 where pg_is_in_recovery()
 		or (select due_at from {delayed} order by due_at limit 1) <= {nextCheck}`
 	return execAffected(ctx, conn, d.expand(query))
 }
 
-func (d postgreSQLDelayed) lock(ctx context.Context, q querier) error {
+func (d postgreSQLDelayed) Lock(ctx context.Context, q Querier) error {
 	// The alias lets package idempotencytest tell this statement from a handler's own lock.
-	_, err := q.ExecContext(ctx, pgLockQuery+" as idempotency_outbox_delayed", d.tableName())
+	_, err := q.ExecContext(ctx, pgLockQuery+" as idempotency_outbox_delayed", d.TableName())
 	return err
 }
 
-func (d postgreSQLDelayed) list(ctx context.Context, q querier, limit int) ([]delayedEntry, error) {
+func (d postgreSQLDelayed) List(ctx context.Context, q Querier, limit int) ([]DelayedEntry, error) {
 	const query = `select id, octet_length(envelope),
 			(date_part('epoch', due_at) * 1e6)::bigint, (date_part('epoch', statement_timestamp()) * 1e6)::bigint
 		from {delayed} where due_at <= {nextCheck} order by due_at, id limit $1`
@@ -114,9 +114,9 @@ const pgMoveQuery = `with due as (
 	)
 	select min("offset"), max("offset") from moved`
 
-func (d postgreSQLDelayed) move(ctx context.Context, q querier, ids []int64) (offsetRange, error) {
-	var offsets offsetRange
-	err := q.QueryRowContext(ctx, d.expand(pgMoveQuery), joinInts(ids)).Scan(&offsets.first, &offsets.last)
+func (d postgreSQLDelayed) Move(ctx context.Context, q Querier, ids []int64) (OffsetRange, error) {
+	var offsets OffsetRange
+	err := q.QueryRowContext(ctx, d.expand(pgMoveQuery), joinInts(ids)).Scan(&offsets.First, &offsets.Last)
 	return offsets, err
 }
 
@@ -129,7 +129,7 @@ func (d postgreSQLDelayed) expand(statement string) string {
 
 	return tables.Placeholders{
 		"table":     d.outbox.table,
-		"delayed":   d.tableName(),
+		"delayed":   d.TableName(),
 		"payload":   payload,
 		"nextCheck": fmt.Sprintf("statement_timestamp() + interval '%d second'", dueCheckSeconds),
 	}.Expand(statement)

@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"sync"
@@ -30,7 +30,7 @@ func TestStoreLocationFollowsAFailover(t *testing.T) {
 			server.Answer(goldentest.Answers{"select @@hostname": {host, "3306", "1"}})
 			loc, err := m.locateInsert(ctx, tx)
 			require.NoError(t, err)
-			return loc.server
+			return loc.Server
 		}
 
 		require.Equal(t, "a:3306/1", locateOn("a"))
@@ -39,7 +39,7 @@ func TestStoreLocationFollowsAFailover(t *testing.T) {
 		<-time.After(storeLocationLifetime)
 		require.Equal(t, "b:3306/1", locateOn("b"))
 
-		_, err = m.locate(ctx, tx)
+		_, err = m.Locate(ctx, tx)
 		require.NoError(t, err)
 		require.Equal(t, "c:3306/1", locateOn("c"))
 
@@ -61,4 +61,20 @@ func TestStoreLocationFollowsAFailover(t *testing.T) {
 		require.Equal(t, "f:3306/1", locateOn("f"))
 		require.Equal(t, "g:3306/1", locateOn("g"))
 	})
+}
+
+// The servers of the other tests are shared, so none of them can become read-only.
+func TestPeekDistrustsAReplicaOfMySQL(t *testing.T) {
+	t.Parallel()
+	for readOnly, want := range map[string]error{"0": nil, "OFF": nil, "1": errReplica, "ON": errReplica} {
+		server := goldentest.NewServer(t, "mysql")
+		server.Answer(goldentest.Answers{"@@read_only": {nil, true, readOnly}})
+		conn, err := server.DB.Conn(t.Context())
+		require.NoError(t, err)
+
+		_, err = mySQL{}.Peek(t.Context(), conn)
+
+		require.Equal(t, want, err, readOnly)
+		require.NoError(t, conn.Close())
+	}
 }

@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -26,7 +26,7 @@ const pgBeginQuery = `begin read write, isolation level read committed;
 	select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local');
 	set local statement_timeout = 0; set local lock_timeout = '5s'; set local bytea_output = 'hex'; select ` + tables.KeepAlive
 
-func (p postgreSQL) transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
+func (p postgreSQL) Transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
 	return p.transactWith(ctx, p, fn)
 }
 

@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 
 func TestGoldenFailure(t *testing.T) {
 	t.Parallel()
-	for name, d := range map[string]dialect{
+	for name, d := range map[string]Dialect{
 		"postgresql":     postgreSQL{table: "shop.idempotency_outbox"},
 		"mysql":          mySQL{table: "`shop`.idempotency_outbox"},
 		"vitess_sharded": vitess{mySQL: mySQL{table: "`shop`.idempotency_outbox"}, isSharded: true},
@@ -27,7 +27,7 @@ func TestGoldenFailure(t *testing.T) {
 			"idempotency_outbox where": {1},
 		})
 		f := server.NewFile()
-		writer := d.failureWriter()
+		writer := d.FailureWriter()
 
 		isSaved, err := writer.Update(t.Context(), unboundSession{server.DB}, &outboxes.Attempt{Number: 1})
 

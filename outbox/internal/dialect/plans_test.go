@@ -1,10 +1,9 @@
-package outbox
+package dialect
 
 import (
 	"database/sql"
 	"testing"
 
-	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
@@ -15,22 +14,22 @@ import (
 func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 	t.Parallel()
 	ctx, schema := t.Context(), pgtest.Schema(t)
-	box, p := openInSchema(t, schema)
+	p := openInSchema(t, schema)
 	exec := func(statement string, args ...any) {
 		_, err := p.db.ExecContext(ctx, p.expand(statement), args...)
 		require.NoError(t, err)
 	}
 	batch := func() (read int) {
 		const count = "select seq_tup_read + idx_tup_fetch - $1 from pg_stat_xact_user_tables where schemaname = $2 and relname = 'idempotency_outbox'"
-		require.NoError(t, box.dialect.transact(ctx, func(conn *sql.Conn) error {
+		require.NoError(t, p.Transact(ctx, func(conn *sql.Conn) error {
 			require.NoError(t, conn.QueryRowContext(ctx, count, 0, schema).Scan(&read))
-			first, err := p.firstOffset(ctx, conn)
+			first, err := p.FirstOffset(ctx, conn)
 			require.NoError(t, err)
-			next, err := p.takeBatch(ctx, conn)
+			next, err := p.TakeBatch(ctx, conn)
 			require.NoError(t, err)
 			require.NotEmpty(t, next)
-			require.NoError(t, p.setLeaseExpiry(ctx, conn, first.Int64, leaseDuration))
-			require.NoError(t, p.delete(ctx, conn, []rowID{next[0].rowID}))
+			require.NoError(t, p.SetLeaseExpiry(ctx, conn, first.Int64, LeaseDuration))
+			require.NoError(t, p.Delete(ctx, conn, []RowID{next[0].RowID}))
 			return conn.QueryRowContext(ctx, count, read, schema).Scan(&read)
 		}))
 		return read
@@ -55,12 +54,12 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 func TestPeekReadsFewRowsOfALargeTable(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	box, p := openInSchema(t, pgtest.Schema(t))
+	p := openInSchema(t, pgtest.Schema(t))
 	withoutBookmarks := postgreSQL{table: p.table}
 	require.NoError(t, execute(ctx, p.db,
 		p.expand("alter table {table} set (autovacuum_enabled = false)"),
 		p.expand("vacuum analyze {table}")))
-	_, err := queryInTx(ctx, box, p.firstOffset)
+	_, err := queryInTx(ctx, p, p.FirstOffset)
 	require.NoError(t, err)
 
 	conn, err := p.db.Conn(ctx)
@@ -68,7 +67,7 @@ func TestPeekReadsFewRowsOfALargeTable(t *testing.T) {
 	defer func() { require.NoError(t, conn.Close()) }()
 	peek := func(want bool) {
 		for _, d := range []postgreSQL{p, withoutBookmarks} {
-			hasMessages, err := d.peek(ctx, conn)
+			hasMessages, err := d.Peek(ctx, conn)
 			require.NoError(t, err)
 			require.Equal(t, want, hasMessages)
 		}
@@ -98,7 +97,7 @@ func TestPeekReadsFewRowsOfALargeTable(t *testing.T) {
 func TestBatchReadsFewPagesAfterAnalyzingDeletedRows(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	box, p := openInSchema(t, pgtest.Schema(t))
+	p := openInSchema(t, pgtest.Schema(t))
 	require.NoError(t, execute(ctx, p.db,
 		p.expand("alter table {table} set (autovacuum_enabled = false)"),
 		p.expand("insert into {table} (uuid, transaction_id) select '', i::text::xid8 from generate_series(1, 50000) i"),
@@ -107,13 +106,13 @@ func TestBatchReadsFewPagesAfterAnalyzingDeletedRows(t *testing.T) {
 		p.expand(insertOneMessage)))
 
 	var before, after int
-	require.NoError(t, box.dialect.transact(ctx, func(conn *sql.Conn) error {
+	require.NoError(t, p.Transact(ctx, func(conn *sql.Conn) error {
 		countPages := p.expand("select pg_stat_get_xact_blocks_fetched('{table}_pkey'::regclass)")
 		require.NoError(t, conn.QueryRowContext(ctx, countPages).Scan(&before))
 
-		batch, err := p.takeBatch(ctx, conn)
+		batch, err := p.TakeBatch(ctx, conn)
 		require.NoError(t, err)
-		require.NoError(t, p.delete(ctx, conn, []rowID{batch[0].rowID}))
+		require.NoError(t, p.Delete(ctx, conn, []RowID{batch[0].RowID}))
 
 		return conn.QueryRowContext(ctx, countPages).Scan(&after)
 	}))
@@ -139,9 +138,9 @@ func TestDeleteTakesTheAdvisoryLockBeforeAnyRow(t *testing.T) {
 func deleteBesideTransaction(t *testing.T, first, second string) {
 	t.Helper()
 	ctx := t.Context()
-	box, p := openInSchema(t, pgtest.Schema(t))
+	p := openInSchema(t, pgtest.Schema(t))
 	require.NoError(t, execute(ctx, p.db, p.expand(insertOneMessage)))
-	batch, err := queryInTx(ctx, box, p.takeBatch)
+	batch, err := queryInTx(ctx, p, p.TakeBatch)
 	require.NoError(t, err)
 
 	other, err := pgtest.Pool(t, 1).Begin(ctx)
@@ -151,7 +150,7 @@ func deleteBesideTransaction(t *testing.T, first, second string) {
 	require.NoError(t, err)
 
 	deleted := make(chan error, 1)
-	go func() { deleted <- p.delete(ctx, p.db, []rowID{batch[0].rowID}) }()
+	go func() { deleted <- p.Delete(ctx, p.db, []RowID{batch[0].RowID}) }()
 	await.True(t, func() (isWaiting bool) {
 		const query = "select count(*) > 0 from pg_locks where not granted and pg_backend_pid() = any (pg_blocking_pids(pid))"
 		require.NoError(t, other.QueryRow(ctx, query).Scan(&isWaiting))
@@ -162,15 +161,15 @@ func deleteBesideTransaction(t *testing.T, first, second string) {
 	require.NoError(t, other.Commit(ctx))
 
 	require.NoError(t, await.Receive(t, deleted))
-	waiting, _, err := box.Backlog(ctx)
+	waiting, err := queryInTx(ctx, p, p.Backlog)
 	require.NoError(t, err)
-	require.Zero(t, waiting)
+	require.Zero(t, waiting.Messages)
 }
 
 func TestSchedulerReadsFewRowsOfALargeTable(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	box, p := openInSchema(t, pgtest.Schema(t), WithDelays())
+	p := openInSchema(t, pgtest.Schema(t))
 	d := postgreSQLDelayed{outbox: p}
 	insert := func(count int) {
 		const query = "insert into {delayed} (due_at, envelope) select '2000-01-01', '' from generate_series(1, $1)"
@@ -180,17 +179,21 @@ func TestSchedulerReadsFewRowsOfALargeTable(t *testing.T) {
 	rowsRead := func() int {
 		const count = "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relid = '{delayed}'::regclass"
 		var before, after int
-		require.NoError(t, box.dialect.transact(ctx, func(conn *sql.Conn) error {
+		require.NoError(t, p.Transact(ctx, func(conn *sql.Conn) error {
 			require.NoError(t, conn.QueryRowContext(ctx, d.expand(count)).Scan(&before))
 
-			entries, err := d.list(ctx, conn, minDueBatch)
+			entries, err := d.List(ctx, conn, 10)
 			require.NoError(t, err)
-			_, err = d.move(ctx, conn, dueIDs(entries, minDueBatch))
+			var ids []int64
+			for _, e := range entries {
+				ids = append(ids, e.ID)
+			}
+			_, err = d.Move(ctx, conn, ids)
 			require.NoError(t, err)
 
 			// A peek runs with the session's own settings.
 			require.NoError(t, execute(ctx, conn, "set local enable_seqscan = on; set local enable_sort = on"))
-			_, err = d.peek(ctx, conn)
+			_, err = d.Peek(ctx, conn)
 			require.NoError(t, err)
 
 			return conn.QueryRowContext(ctx, d.expand(count)).Scan(&after)
@@ -211,22 +214,4 @@ func TestSchedulerReadsFewRowsOfALargeTable(t *testing.T) {
 	require.Less(t, rowsRead(), 100, "with the old plans")
 	require.NoError(t, execute(ctx, p.db, d.expand("analyze {delayed}")))
 	require.Less(t, rowsRead(), 100, "with new plans")
-}
-
-const insertOneMessage = "insert into {table} (uuid, payload, transaction_id) values ('', '', pg_current_xact_id())"
-
-// openInSchema creates an outbox whose pool has a single connection.
-func openInSchema(t *testing.T, schema string, opts ...Option) (*Outbox, postgreSQL) {
-	t.Helper()
-	db := stdlib.OpenDBFromPool(pgtest.Pool(t, 1))
-	t.Cleanup(func() { require.NoError(t, db.Close()) })
-
-	// With this table, the stores of other tests do not list the outbox.
-	require.NoError(t, execute(t.Context(), db, "create table "+schema+".idempotency_claim ()"))
-	opts = append(opts, WithSchema(schema))
-	require.NoError(t, Migrate(t.Context(), db, opts...))
-
-	box, err := New(t.Context(), db, opts...)
-	require.NoError(t, err)
-	return box, box.dialect.(postgreSQL)
 }

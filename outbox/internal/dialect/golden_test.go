@@ -1,7 +1,6 @@
-package outbox
+package dialect_test
 
 import (
-	"database/sql"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -10,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/goldentest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
 func TestGolden(t *testing.T) {
@@ -47,11 +48,11 @@ func TestDelaysAreRefusedOnVitess(t *testing.T) {
 		server.Answer(goldenAnswers)
 		server.Answer(goldentest.Answers{"select @@max_allowed_packet": {1 << 20}})
 
-		migrateErr := Migrate(t.Context(), server.DB, WithDelays())
-		_, newErr := New(t.Context(), server.DB, WithDelays())
+		migrateErr := outbox.Migrate(t.Context(), server.DB, outbox.WithDelays())
+		_, newErr := outbox.New(t.Context(), server.DB, outbox.WithDelays())
 
-		require.ErrorIs(t, migrateErr, errDelaysOnVitess)
-		require.ErrorIs(t, newErr, errDelaysOnVitess)
+		require.ErrorIs(t, migrateErr, dialect.ErrDelaysOnVitess)
+		require.ErrorIs(t, newErr, dialect.ErrDelaysOnVitess)
 	}
 }
 
@@ -87,77 +88,10 @@ var goldenAnswers = goldentest.Answers{
 
 func record(t *testing.T, server *goldentest.Server) *goldentest.File {
 	t.Helper()
-	ctx, f, quiet := t.Context(), server.NewFile(), WithLogger(watermill.NopLogger{})
-	f.Add("Migrate")(Migrate(ctx, server.DB, quiet))
+	ctx, f, quiet := t.Context(), server.NewFile(), outbox.WithLogger(watermill.NopLogger{})
+	f.Add("Migrate")(outbox.Migrate(ctx, server.DB, quiet))
 	server.Answer(goldentest.Answers{"select @@max_allowed_packet": {1 << 20}, "outbox_lease limit 1": {1}})
-	o, err := New(ctx, server.DB, quiet)
-	f.Add("New")(err)
-	conn, err := server.DB.Conn(ctx)
-	require.NoError(t, err)
-	defer func() { require.NoError(t, conn.Close()) }()
-
-	d := o.dialect
-	if s, ok := d.(*sqlite); ok {
-		// On the other databases, New has inserted a message.
-		tx, err := conn.BeginTx(ctx, nil)
-		require.NoError(t, err)
-		f.Add("insert")(s.insert(ctx, tx, make([][]byte, 2)))
-		require.NoError(t, tx.Rollback())
-		s.writeConn.Store(conn)
-	}
-	session := d.(sessionDialect)
-	f.Add("begin")(session.begin(ctx, conn))
-	f.Add("first")(d.firstOffset(ctx, conn))
-	f.Add("peek")(d.peek(ctx, conn))
-	f.Add("last")(d.lastOffset(ctx, conn))
-	f.Add("list")(d.list(ctx, conn, 1, 2, 3))
-	f.Add("load")(d.load(ctx, conn, []int64{1, 2}))
-	f.Add("take")(d.takeBatch(ctx, conn))
-	f.Add("setLease")(d.setLeaseExpiry(ctx, conn, 1, leaseDuration))
-	f.Add("hold")(d.acquireOrRenewLease(ctx, conn, 9))
-	f.Add("release")(d.releaseLease(ctx, conn, 9))
-	f.Add("delete")(d.delete(ctx, conn, []rowID{{1, 10}, {2, 20}}))
-	f.Add("backlog")(d.backlog(ctx, conn))
-	recordDelayed(t, f, d, conn)
-	f.Add("commit")(session.commit(ctx, conn))
-	f.Add("rollback")(session.rollback(ctx, conn))
+	f.Add("New")(outbox.New(ctx, server.DB, quiet))
+	dialect.RecordStatements(t, f, server.DB)
 	return f
-}
-
-func recordDelayed(t *testing.T, f *goldentest.File, d dialect, conn *sql.Conn) {
-	t.Helper()
-	var table delayedTable
-	switch d := d.(type) {
-	case postgreSQL:
-		table = postgreSQLDelayed{outbox: d}
-	case mySQL:
-		table = mySQLDelayed{outbox: d}
-	case *sqlite:
-		table = sqliteDelayed{outbox: d}
-	default:
-		return
-	}
-
-	ctx := t.Context()
-	f.Add("delayed.insert")(table.insertInOwnTx(ctx, conn, make([]encodedMessage, 2)))
-	f.Add("delayed.lock")(table.lock(ctx, conn))
-	f.Add("delayed.list")(table.list(ctx, conn, 3))
-	f.Add("delayed.peek")(table.peek(ctx, conn))
-	f.Add("delayed.move")(table.move(ctx, conn, []int64{2, 1}))
-}
-
-// The servers of the other tests are shared, so none of them can become read-only.
-func TestPeekDistrustsAReplicaOfMySQL(t *testing.T) {
-	t.Parallel()
-	for readOnly, want := range map[string]error{"0": nil, "OFF": nil, "1": errReplica, "ON": errReplica} {
-		server := goldentest.NewServer(t, "mysql")
-		server.Answer(goldentest.Answers{"@@read_only": {nil, true, readOnly}})
-		conn, err := server.DB.Conn(t.Context())
-		require.NoError(t, err)
-
-		_, err = mySQL{}.peek(t.Context(), conn)
-
-		require.Equal(t, want, err, readOnly)
-		require.NoError(t, conn.Close())
-	}
 }

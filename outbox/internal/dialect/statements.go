@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -11,22 +11,22 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// errTooLarge means that an INSERT wasn't sent, because it's too long for a MySQL server. Users see
+// ErrTooLarge means that an INSERT wasn't sent, because it's too long for a MySQL server. Users see
 // it only for a single message, whose payload nearly doubles in size by being base64-encoded in the
 // envelope and again in the statement.
-var errTooLarge = errors.New(
+var ErrTooLarge = errors.New(
 	"the message is larger than half of the server's max_allowed_packet, so it can't be stored; " +
 		"raise max_allowed_packet and restart your service")
 
-// querier is a [*sql.DB], [*sql.Conn] or [*sql.Tx].
-type querier interface {
+// Querier is a [*sql.DB], [*sql.Conn] or [*sql.Tx].
+type Querier interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 }
 
 // execute runs statements in order and stops at the first error.
-func execute(ctx context.Context, q querier, statements ...string) error {
+func execute(ctx context.Context, q Querier, statements ...string) error {
 	for _, statement := range statements {
 		if _, err := q.ExecContext(ctx, statement); err != nil {
 			return err
@@ -36,30 +36,30 @@ func execute(ctx context.Context, q querier, statements ...string) error {
 }
 
 // execAffected runs a statement and reports whether it affected any rows.
-func execAffected(ctx context.Context, q querier, statement string, args ...any) (bool, error) {
+func execAffected(ctx context.Context, q Querier, statement string, args ...any) (bool, error) {
 	rows, err := tables.Affected(q.ExecContext(ctx, statement, args...))
 	return rows > 0, err
 }
 
 // queryMessages runs a query that selects each message's offset, stamp and envelope.
-func queryMessages(ctx context.Context, q querier, query string, args ...any) ([]storedMessage, error) {
-	scan := func(rows *sql.Rows, stored *storedMessage) error {
-		return rows.Scan(&stored.offset, &stored.stamp, &stored.envelope)
+func queryMessages(ctx context.Context, q Querier, query string, args ...any) ([]Message, error) {
+	scan := func(rows *sql.Rows, stored *Message) error {
+		return rows.Scan(&stored.Offset, &stored.Stamp, &stored.Envelope)
 	}
 	return queryAll(ctx, q, scan, query, args...)
 }
 
 // queryEntries runs a query that selects each message's offset, stamp and size.
-func queryEntries(ctx context.Context, q querier, query string, args ...any) ([]entry, error) {
-	scan := func(rows *sql.Rows, e *entry) error {
-		return rows.Scan(&e.offset, &e.stamp, &e.size)
+func queryEntries(ctx context.Context, q Querier, query string, args ...any) ([]Entry, error) {
+	scan := func(rows *sql.Rows, e *Entry) error {
+		return rows.Scan(&e.Offset, &e.Stamp, &e.Size)
 	}
 	return queryAll(ctx, q, scan, query, args...)
 }
 
 // queryAll runs a query and reads each of its rows with scan.
 func queryAll[T any](
-	ctx context.Context, q querier, scan func(*sql.Rows, *T) error, query string, args ...any,
+	ctx context.Context, q Querier, scan func(*sql.Rows, *T) error, query string, args ...any,
 ) ([]T, error) {
 	rows, err := q.QueryContext(ctx, query, args...)
 	if err != nil {
@@ -81,12 +81,12 @@ func queryAll[T any](
 // joinRowIDs returns the offsets of ids as a list such as "1,2", and each offset with its stamp as a
 // list such as "(1,70),(2,70)". Messages that are stored together can share a stamp, so a separate
 // list of stamps could also match a new message that reuses an offset.
-func joinRowIDs(ids []rowID) (offsetList, pairList string) {
+func joinRowIDs(ids []RowID) (offsetList, pairList string) {
 	offsets := make([]int64, len(ids))
 	pairs := make([]string, len(ids))
 	for i, id := range ids {
-		offsets[i] = id.offset
-		pairs[i] = fmt.Sprintf("(%d,%d)", id.offset, id.stamp)
+		offsets[i] = id.Offset
+		pairs[i] = fmt.Sprintf("(%d,%d)", id.Offset, id.Stamp)
 	}
 	return joinInts(offsets), strings.Join(pairs, ",")
 }

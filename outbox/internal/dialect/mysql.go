@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -8,16 +8,18 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
-// mySQL is the [dialect] for MySQL and MariaDB.
+// mySQL is the [Dialect] for MySQL and MariaDB.
 //
 // It formats values into its statements instead of passing them as arguments, because drivers
 // convert strings to the session's character set, which a handler may have changed. Every such
@@ -45,7 +47,7 @@ type mySQL struct {
 	storeLocations *sync.Map
 }
 
-func openMySQL(ctx context.Context, db *sql.DB, cfg tableConfig) (dialect, error) {
+func openMySQL(ctx context.Context, db *sql.DB, cfg Config) (Dialect, error) {
 	m, isMigrated, err := inspectMySQL(ctx, db, cfg)
 	if err != nil {
 		return nil, err
@@ -71,15 +73,15 @@ func openMySQL(ctx context.Context, db *sql.DB, cfg tableConfig) (dialect, error
 
 // inspectMySQL resolves the table's name and, if the outbox has been fully migrated, reads the
 // server's statement limit.
-func inspectMySQL(ctx context.Context, db *sql.DB, cfg tableConfig) (m mySQL, isMigrated bool, err error) {
-	schema, err := migrations.MySQLSchema(ctx, db, cfg.schema)
+func inspectMySQL(ctx context.Context, db *sql.DB, cfg Config) (m mySQL, isMigrated bool, err error) {
+	schema, err := migrations.MySQLSchema(ctx, db, cfg.Schema)
 	if err != nil {
 		return mySQL{}, false, err
 	}
 	m = mySQL{
 		serverPool:     serverPool{db: db},
 		schema:         schema,
-		table:          schema + cfg.migrationSet.Table,
+		table:          schema + cfg.MigrationSet.Table,
 		storeLocations: new(sync.Map),
 	}
 
@@ -94,7 +96,7 @@ func inspectMySQL(ctx context.Context, db *sql.DB, cfg tableConfig) (m mySQL, is
 		return m, false, nil
 	case isLeaseMissingFromVSchema(err):
 		err = fmt.Errorf("%w: %w; add %s and its lease table to the VSchema (see docs/guides/vitess.md#outbox-on-vitess)",
-			idempotency.ErrSetup, err, cfg.migrationSet.Table)
+			idempotency.ErrSetup, err, cfg.MigrationSet.Table)
 		return mySQL{}, false, err
 	case err != nil:
 		return mySQL{}, false, err
@@ -103,18 +105,18 @@ func inspectMySQL(ctx context.Context, db *sql.DB, cfg tableConfig) (m mySQL, is
 	}
 }
 
-func (m mySQL) tableName() string {
+func (m mySQL) TableName() string {
 	return m.table
 }
 
-func (m mySQL) insert(ctx context.Context, tx any, envelopes [][]byte) (location, error) {
+func (m mySQL) Insert(ctx context.Context, tx any, envelopes [][]byte) (Location, error) {
 	sqlTx, err := asMySQLTx(tx)
 	if err != nil {
-		return location{}, err
+		return Location{}, err
 	}
 
 	if err := m.insertRows(ctx, sqlTx, envelopes, extraColumn{}); err != nil {
-		return location{}, err
+		return Location{}, err
 	}
 
 	return m.locateInsert(ctx, sqlTx)
@@ -157,21 +159,73 @@ func mySQLBytes(data []byte) string {
 }
 
 // runInsert runs an INSERT, unless it's too long for the server.
-func (m mySQL) runInsert(ctx context.Context, q querier, query string) error {
+func (m mySQL) runInsert(ctx context.Context, q Querier, query string) error {
 	if len(query) > m.maxStatementBytes {
-		return errTooLarge
+		return ErrTooLarge
 	}
 
 	return execute(ctx, q, query)
 }
 
+// storeLocationLifetime is how long it can take the outbox to notice that a store's pool has moved
+// to another server.
+const storeLocationLifetime = 5 * time.Second
+
+// storeLocation records where a store's transactions run.
+type storeLocation struct {
+	location  Location
+	checkedAt time.Time
+}
+
+// locateInsert returns the location of the messages that were just inserted in tx.
+//
+// That takes a second statement, because MySQL has no RETURNING, and a condition in the INSERT could
+// be false when a replica replays it. A store's events all use the same pool, so they can share a
+// recent result. Any other transaction could come from any pool.
+func (m mySQL) locateInsert(ctx context.Context, tx *sql.Tx) (Location, error) {
+	store, isEventTx := handlertx.JoinedStore(ctx)
+	if !isEventTx {
+		return queryMySQLLocation(ctx, tx)
+	}
+
+	value, _ := m.storeLocations.Load(store)
+	recent, isKnown := value.(storeLocation)
+	if isKnown && time.Since(recent.checkedAt) < storeLocationLifetime {
+		return recent.location, nil
+	}
+
+	loc, err := queryMySQLLocation(ctx, tx)
+	if err != nil {
+		return Location{}, err
+	}
+
+	m.storeLocations.Store(store, storeLocation{location: loc, checkedAt: time.Now()})
+	return loc, nil
+}
+
+func (m mySQL) Locate(ctx context.Context, q Querier) (Location, error) {
+	// If this query reveals a failover, a store's old location would look like another database.
+	m.storeLocations.Clear()
+
+	return queryMySQLLocation(ctx, q)
+}
+
+func queryMySQLLocation(ctx context.Context, q Querier) (Location, error) {
+	var host, port, serverID string
+	err := q.QueryRowContext(ctx, "select @@hostname, @@port, @@server_id limit 1").Scan(&host, &port, &serverID)
+	if err != nil {
+		return Location{}, err
+	}
+	return Location{Server: host + ":" + port + "/" + serverID}, nil
+}
+
 // checkPrivileges tries out the statements that forwarding needs, because the server checks some
 // privileges only when a statement uses them. The caller must roll tx back.
-func (m mySQL) checkPrivileges(ctx context.Context, tx querier) error {
-	if _, err := m.takeBatch(ctx, tx); err != nil {
+func (m mySQL) checkPrivileges(ctx context.Context, tx Querier) error {
+	if _, err := m.TakeBatch(ctx, tx); err != nil {
 		return err
 	}
-	if err := m.releaseLease(ctx, tx, noOwner); err != nil {
+	if err := m.ReleaseLease(ctx, tx, noOwner); err != nil {
 		return err
 	}
 
@@ -179,7 +233,7 @@ func (m mySQL) checkPrivileges(ctx context.Context, tx querier) error {
 	return execute(ctx, tx, m.expand("delete from {table} where id = 0"))
 }
 
-func (m mySQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+func (m mySQL) Peek(ctx context.Context, conn *sql.Conn) (bool, error) {
 	return peekOnMySQL(ctx, conn, m.table, "min(id)")
 }
 
@@ -210,30 +264,30 @@ func peekOnMySQL(ctx context.Context, conn *sql.Conn, table, aggregate string) (
 	return value.Valid, nil
 }
 
-func (m mySQL) firstOffset(ctx context.Context, q querier) (sql.NullInt64, error) {
+func (m mySQL) FirstOffset(ctx context.Context, q Querier) (sql.NullInt64, error) {
 	var first sql.NullInt64
 	err := q.QueryRowContext(ctx, m.expand("select min(id) from {table}")).Scan(&first)
 	return first, err
 }
 
-func (m mySQL) lastOffset(ctx context.Context, q querier) (int64, error) {
+func (m mySQL) LastOffset(ctx context.Context, q Querier) (int64, error) {
 	var last sql.NullInt64
 	err := q.QueryRowContext(ctx, m.expand("select max(id) from {table}")).Scan(&last)
 	return last.Int64, err
 }
 
-func (m mySQL) list(ctx context.Context, q querier, after, last int64, limit int) ([]entry, error) {
+func (m mySQL) List(ctx context.Context, q Querier, after, last int64, limit int) ([]Entry, error) {
 	const query = "select id, %s, size from {table} where id > %d and id <= %d order by id limit %d"
 	return queryEntries(ctx, q, m.expand(query, outboxes.MySQLStamp, after, last, limit))
 }
 
-func (m mySQL) load(ctx context.Context, q querier, offsets []int64) ([]storedMessage, error) {
+func (m mySQL) Load(ctx context.Context, q Querier, offsets []int64) ([]Message, error) {
 	// The explicit limit overrides any sql_select_limit in the session.
 	const query = "select id, %s, envelope from {table} where id in (%s) order by id limit %d"
 	return queryMessages(ctx, q, m.expand(query, outboxes.MySQLStamp, joinInts(offsets), len(offsets)))
 }
 
-func (m mySQL) delete(ctx context.Context, q querier, published []rowID) error {
+func (m mySQL) Delete(ctx context.Context, q Querier, published []RowID) error {
 	// The join forces primary key lookups. With IN, the server may scan and lock the whole table,
 	// and wait for handlers that haven't committed yet. The table has no alias because that would
 	// require a default database.
@@ -241,7 +295,7 @@ func (m mySQL) delete(ctx context.Context, q querier, published []rowID) error {
 
 	rows := make([]string, len(published))
 	for i, id := range published {
-		rows[i] = fmt.Sprintf("select %d as id, %d as stamp", id.offset, id.stamp)
+		rows[i] = fmt.Sprintf("select %d as id, %d as stamp", id.Offset, id.Stamp)
 	}
 
 	statement := m.expand(query, strings.Join(rows, " union all "), outboxes.MySQLStamp)
@@ -251,14 +305,14 @@ func (m mySQL) delete(ctx context.Context, q querier, published []rowID) error {
 
 	// A batch's lease is held under its first offset. This doesn't affect a lease held under an
 	// owner ID.
-	return m.releaseLease(ctx, q, published[0].offset)
+	return m.ReleaseLease(ctx, q, published[0].Offset)
 }
 
-func (m mySQL) backlog(ctx context.Context, q querier) (backlogStats, error) {
+func (m mySQL) Backlog(ctx context.Context, q Querier) (Backlog, error) {
 	const query = "select count(*), coalesce(timestampdiff(second, min(created_at), utc_timestamp(6)), 0) from {table}"
 
-	var stats backlogStats
-	err := q.QueryRowContext(ctx, m.expand(query)).Scan(&stats.messages, &stats.ageSeconds)
+	var stats Backlog
+	err := q.QueryRowContext(ctx, m.expand(query)).Scan(&stats.Messages, &stats.AgeSeconds)
 	return stats, err
 }
 

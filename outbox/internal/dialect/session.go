@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -31,7 +31,7 @@ type serverPool struct {
 	db *sql.DB
 }
 
-func (p serverPool) peekConn(ctx context.Context) (*sql.Conn, error) {
+func (p serverPool) PeekConn(ctx context.Context) (*sql.Conn, error) {
 	return p.db.Conn(ctx)
 }
 

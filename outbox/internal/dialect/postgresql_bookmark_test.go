@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"database/sql"
@@ -29,7 +29,7 @@ func TestFullScanComesOnTimeDespitePolls(t *testing.T) {
 			time.Second:      50 * time.Second,
 			10 * time.Second: 5 * time.Minute,
 		} {
-			s.reset(t, "")
+			s.exec(t, "delete from {table}")
 			elapse(10 * time.Second)
 			scanAt := time.Now().Add(interval)
 			s.pool.On("^with server", func(statement string) string {
@@ -56,7 +56,7 @@ func TestBatchIncludesALateCommit(t *testing.T) {
 	stepByStep(t, func(t *testing.T, s *stepper) {
 		insert := func(word string) string { return strings.Replace(insertOneMessage, "'', ''", "'', '"+word+"'", 1) }
 
-		for _, d := range []dialect{s.pg, postgreSQLUnleased{s.pg}} {
+		for _, d := range []Dialect{s.pg, postgreSQLUnleased{s.pg}} {
 			late := s.begin(t, insert("late1"))
 			s.exec(t, insert("other1"))
 			require.NoError(t, execute(t.Context(), late, s.pg.expand(insert("late2"))))
@@ -70,11 +70,11 @@ func TestBatchIncludesALateCommit(t *testing.T) {
 
 			var forwarded []string
 			for range 2 {
-				batch, err := queryInTx(t.Context(), s.Outbox, d.takeBatch)
+				batch, err := queryInTx(t.Context(), s.pg, d.TakeBatch)
 				require.NoError(t, err)
 				for _, stored := range batch {
-					forwarded = append(forwarded, string(stored.envelope))
-					require.NoError(t, d.delete(t.Context(), s.pool.DB, []rowID{stored.rowID}))
+					forwarded = append(forwarded, string(stored.Envelope))
+					require.NoError(t, d.Delete(t.Context(), s.pool.DB, []RowID{stored.RowID}))
 				}
 			}
 
@@ -100,9 +100,9 @@ func TestBookmarkHidesNoMessage(t *testing.T) {
 				require.NoError(t, late.Commit())
 			},
 			"running move": func() {
-				s.reset(t, "a")
+				s.exec(t, "insert into {table}_delayed (id, due_at, envelope) values (1, '2000-01-02', 'a')")
 				late := s.begin(t, "select setval('{table}_offset_seq', 1, false)")
-				require.NoError(t, errorOf(s.delayed.move(t.Context(), late, []int64{1})))
+				require.NoError(t, errorOf(postgreSQLDelayed{outbox: s.pg}.Move(t.Context(), late, []int64{1})))
 				require.Zero(t, s.first(t))
 				require.NoError(t, late.Commit())
 			},
@@ -112,9 +112,9 @@ func TestBookmarkHidesNoMessage(t *testing.T) {
 			},
 			"rolled back delete": func() {
 				s.exec(t, insertTwo)
-				require.Error(t, s.dialect.transact(t.Context(), func(conn *sql.Conn) error {
+				require.Error(t, s.pg.Transact(t.Context(), func(conn *sql.Conn) error {
 					require.NoError(t, execute(t.Context(), conn, s.pg.expand("delete from {table}")))
-					require.NoError(t, errorOf(s.pg.firstOffset(t.Context(), conn)))
+					require.NoError(t, errorOf(s.pg.FirstOffset(t.Context(), conn)))
 					return execute(t.Context(), conn, rewritetest.Failure)
 				}))
 			},
@@ -126,7 +126,7 @@ func TestBookmarkHidesNoMessage(t *testing.T) {
 
 			hide()
 
-			hasMessages, err := s.peek(t.Context(), s.pg.peek)
+			hasMessages, err := peek(t.Context(), s.pg)
 			require.True(t, hasMessages || errors.Is(err, errStaleBookmark), "%s: %v", name, err)
 			require.Equal(t, 1, s.first(t), name)
 		}
@@ -140,10 +140,10 @@ func TestPollReadsFewRowsOfARestoredBacklog(t *testing.T) {
 		require.NotZero(t, s.first(t))
 
 		var before, after int
-		require.NoError(t, s.dialect.transact(t.Context(), func(conn *sql.Conn) error {
+		require.NoError(t, s.pg.Transact(t.Context(), func(conn *sql.Conn) error {
 			count := s.pg.expand("select pg_stat_get_xact_tuples_returned('{table}_pkey'::regclass)")
 			require.NoError(t, conn.QueryRowContext(t.Context(), count).Scan(&before))
-			require.NoError(t, errorOf(s.pg.firstOffset(t.Context(), conn)))
+			require.NoError(t, errorOf(s.pg.FirstOffset(t.Context(), conn)))
 			return conn.QueryRowContext(t.Context(), count).Scan(&after)
 		}))
 
@@ -160,19 +160,19 @@ func TestPollReturnsEachFailure(t *testing.T) {
 		withoutBookmarks.bookmarks = nil
 
 		steps := []func() error{
-			func() error { return errorOf(openBookmarker(ctx, s.pool.DB, s.table)) },
-			func() error { return s.pg.releaseLease(ctx, s.pool.DB, -1) },
-			func() error { return s.pg.setLeaseExpiry(ctx, s.pool.DB, 0, 0) },
-			func() error { return errorOf(s.peek(ctx, withoutBookmarks.peek)) },
+			func() error { return errorOf(openBookmarker(ctx, s.pool.DB, s.pg.table)) },
+			func() error { return s.pg.ReleaseLease(ctx, s.pool.DB, -1) },
+			func() error { return s.pg.SetLeaseExpiry(ctx, s.pool.DB, 0, 0) },
+			func() error { return errorOf(peek(ctx, withoutBookmarks)) },
 		}
-		for _, d := range []dialect{s.pg, withoutBookmarks, postgreSQLUnleased{s.pg}} {
+		for _, d := range []Dialect{s.pg, withoutBookmarks, postgreSQLUnleased{s.pg}} {
 			steps = append(steps,
-				func() error { return errorOf(d.firstOffset(ctx, s.pool.DB)) },
-				func() error { return errorOf(d.list(ctx, s.pool.DB, 0, math.MaxInt64, 1)) },
-				func() error { return errorOf(d.takeBatch(ctx, s.pool.DB)) },
-				func() error { return errorOf(d.acquireOrRenewLease(ctx, s.pool.DB, -1)) },
-				func() error { return d.delete(ctx, s.pool.DB, []rowID{{}}) },
-				func() error { return d.dryRun(ctx, s.refreshLocation, s.storeTestMessage) },
+				func() error { return errorOf(d.FirstOffset(ctx, s.pool.DB)) },
+				func() error { return errorOf(d.List(ctx, s.pool.DB, 0, math.MaxInt64, 1)) },
+				func() error { return errorOf(d.TakeBatch(ctx, s.pool.DB)) },
+				func() error { return errorOf(d.AcquireOrRenewLease(ctx, s.pool.DB, -1)) },
+				func() error { return d.Delete(ctx, s.pool.DB, []RowID{{}}) },
+				func() error { return dryRun(ctx, d) },
 			)
 		}
 
@@ -188,20 +188,20 @@ func TestFirstPageKeepsItsLimits(t *testing.T) {
 		s.exec(t, `insert into {table} ("offset", uuid, transaction_id) select generate_series(1, 3), '', '3'`)
 
 		for last, limit := range map[int64]int{2: 10, 10: 2} {
-			page, err := s.pg.list(t.Context(), s.pool.DB, 0, last, limit)
+			page, err := s.pg.List(t.Context(), s.pool.DB, 0, last, limit)
 			require.NoError(t, err)
-			require.Equal(t, []int64{1, 2}, offsetsOf(entriesWithin(page, maxBatchMessages, maxBatchBytes)))
+			require.Equal(t, []int64{1, 2}, OffsetsOf(EntriesWithin(page, MaxBatchMessages, MaxBatchBytes)))
 		}
 	})
 }
 
 func TestListAcceptsAnIntegerOffsetColumn(t *testing.T) {
 	t.Parallel()
-	box, p := openInSchema(t, pgtest.Schema(t))
+	p := openInSchema(t, pgtest.Schema(t))
 	const alter = `alter table {table} alter "offset" type integer`
 	require.NoError(t, execute(t.Context(), p.db, p.expand(alter), p.expand(insertOneMessage)))
 
-	batch, err := queryInTx(t.Context(), box, postgreSQLUnleased{p}.takeBatch)
+	batch, err := queryInTx(t.Context(), p, postgreSQLUnleased{p}.TakeBatch)
 
 	require.NoError(t, err)
 	require.Len(t, batch, 1)

@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -19,7 +19,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
-// postgreSQL is the [dialect] for PostgreSQL.
+// postgreSQL is the [Dialect] for PostgreSQL.
 type postgreSQL struct {
 	serverPool
 
@@ -39,9 +39,9 @@ type postgreSQL struct {
 	log *slog.Logger
 }
 
-func migratePostgreSQL(ctx context.Context, db *sql.DB, cfg tableConfig) error {
-	err := cfg.migrationSet.Migrate(ctx, tables.PostgreSQL{}, db, tables.Config{Schema: cfg.schema, Logger: cfg.logger})
-	if err != nil || !cfg.hasDelays {
+func migratePostgreSQL(ctx context.Context, db *sql.DB, cfg Config) error {
+	err := cfg.MigrationSet.Migrate(ctx, tables.PostgreSQL{}, db, tables.Config{Schema: cfg.Schema, Logger: cfg.Logger})
+	if err != nil || !cfg.HasDelays {
 		return err
 	}
 	return migratePostgreSQLDelayed(ctx, db, cfg)
@@ -56,13 +56,13 @@ const pgInspectQuery = `select current_database(), coalesce(max(atttypid::regtyp
 	from pg_attribute join pg_class c on c.oid = attrelid join pg_namespace n on n.oid = relnamespace
 	where nspname = (parse_ident($1))[1]::name and relname = (parse_ident($1))[2]::name`
 
-func openPostgreSQL(ctx context.Context, db *sql.DB, cfg tableConfig) (dialect, error) {
-	schema, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), cfg.schema, cfg.migrationSet)
+func openPostgreSQL(ctx context.Context, db *sql.DB, cfg Config) (Dialect, error) {
+	schema, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), cfg.Schema, cfg.MigrationSet)
 	if err != nil {
 		return nil, err
 	}
 
-	p := postgreSQL{serverPool: serverPool{db: db}, table: schema + cfg.migrationSet.Table, log: cfg.log()}
+	p := postgreSQL{serverPool: serverPool{db: db}, table: schema + cfg.MigrationSet.Table, log: cfg.log()}
 	if err := migrations.CheckCitus(ctx, db, p.log, p.table); err != nil {
 		return nil, err
 	}
@@ -130,11 +130,11 @@ func (p postgreSQL) checkSequenceCache(ctx context.Context) error {
 	return nil
 }
 
-func (p postgreSQL) tableName() string {
+func (p postgreSQL) TableName() string {
 	return p.table
 }
 
-// pgLocationColumns selects a [location]. It identifies the server by its start time in
+// pgLocationColumns selects a [Location]. It identifies the server by its start time in
 // microseconds, because copies of a server share their system identifier, and some providers hide
 // it. Unlike EXTRACT, date_part doesn't use the slow NUMERIC type.
 const pgLocationColumns = `(date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text`
@@ -143,39 +143,39 @@ const pgLocationColumns = `(date_part('epoch', pg_postmaster_start_time()) * 100
 // table.
 //
 // In any other database, the query stores the messages only if that table's sequence has been used.
-// The dry run in [New] always advances the sequence, so an unused one means that nobody has opened
+// The dry run at startup always advances the sequence, so an unused one means that nobody has opened
 // an outbox there, and nothing would forward the messages.
 //
 // The columns are those of watermill-sql's table. The whole message goes in payload, metadata is
-// used for the lease, and uuid and transaction_id go into the stamp of the [rowID].
+// used for the lease, and uuid and transaction_id go into the stamp of the [RowID].
 const pgInsertQuery = `insert into %s (uuid, payload, metadata, transaction_id)
 	select uuid, payload, '{}', pg_current_xact_id() from (values %s) message (uuid, payload)
 	where (select case when current_database() = $1::text then true
 		else pg_sequence_last_value(pg_get_serial_sequence($2, 'offset')::regclass) is not null end)
 	returning ` + pgLocationColumns
 
-func (p postgreSQL) insert(ctx context.Context, tx any, envelopes [][]byte) (location, error) {
+func (p postgreSQL) Insert(ctx context.Context, tx any, envelopes [][]byte) (Location, error) {
 	query, args := p.buildInsert(envelopes)
 	return p.runInsert(ctx, tx, query, args)
 }
 
 // runInsert runs an INSERT in the caller's transaction. The statement must return its location, or
 // no rows if it has refused to store messages in another database.
-func (p postgreSQL) runInsert(ctx context.Context, tx any, query string, args []any) (location, error) {
-	var loc location
+func (p postgreSQL) runInsert(ctx context.Context, tx any, query string, args []any) (Location, error) {
+	var loc Location
 	var err error
 	switch tx := tx.(type) {
 	case pgx.Tx:
-		err = tx.QueryRow(ctx, query, args...).Scan(&loc.server, &loc.database)
+		err = tx.QueryRow(ctx, query, args...).Scan(&loc.Server, &loc.Database)
 	case *sql.Tx:
-		err = tx.QueryRowContext(ctx, query, args...).Scan(&loc.server, &loc.database)
+		err = tx.QueryRowContext(ctx, query, args...).Scan(&loc.Server, &loc.Database)
 	default:
-		return location{}, fmt.Errorf("%w; the outbox needs a pgx.Tx or a *sql.Tx on PostgreSQL, got %T",
+		return Location{}, fmt.Errorf("%w; the outbox needs a pgx.Tx or a *sql.Tx on PostgreSQL, got %T",
 			idempotency.ErrNoTx, tx)
 	}
 
 	if errors.Is(err, sql.ErrNoRows) || errors.Is(err, pgx.ErrNoRows) {
-		return location{}, fmt.Errorf(
+		return Location{}, fmt.Errorf(
 			"%w: the transaction is not in the outbox's database %q, so the message would never be forwarded; "+
 				"open and start a Publisher on the transaction's database too",
 			idempotency.ErrSetup, p.database)
@@ -199,14 +199,14 @@ func (p postgreSQL) buildInsert(envelopes [][]byte) (string, []any) {
 	return fmt.Sprintf(pgInsertQuery, p.table, strings.Join(rows, ", ")), args
 }
 
-func (postgreSQL) locate(ctx context.Context, q querier) (location, error) {
-	var loc location
-	err := q.QueryRowContext(ctx, "select "+pgLocationColumns).Scan(&loc.server, &loc.database)
+func (postgreSQL) Locate(ctx context.Context, q Querier) (Location, error) {
+	var loc Location
+	err := q.QueryRowContext(ctx, "select "+pgLocationColumns).Scan(&loc.Server, &loc.Database)
 	return loc, err
 }
 
 // checkPrivileges uses EXPLAIN, which checks a statement's privileges without running it.
-func (p postgreSQL) checkPrivileges(ctx context.Context, tx querier) error {
+func (p postgreSQL) checkPrivileges(ctx context.Context, tx Querier) error {
 	query, args := p.buildTakeBatch()
 	if _, err := tx.ExecContext(ctx, "explain "+query, args...); err != nil {
 		return err
@@ -224,9 +224,9 @@ const (
 	pgPeekStaleBookmark
 )
 
-// peek must not reuse a plan from when the table was empty, which would later scan a whole backlog.
+// Peek must not reuse a plan from when the table was empty, which would later scan a whole backlog.
 // It uses Exec because drivers don't prepare a statement for that, unless it has arguments.
-func (p postgreSQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+func (p postgreSQL) Peek(ctx context.Context, conn *sql.Conn) (bool, error) {
 	query, args, err := p.buildPeek()
 	if err != nil {
 		return false, err
@@ -265,17 +265,17 @@ func pgPeekQuery(result string) string {
 
 // searchRange returns the offsets in which to look for the lease, and moves the bookmark. To read
 // messages, use [postgreSQL.fromStart] instead.
-func (p postgreSQL) searchRange(ctx context.Context, q querier) (offsetRange, error) {
+func (p postgreSQL) searchRange(ctx context.Context, q Querier) (OffsetRange, error) {
 	if p.bookmarks == nil {
 		return allOffsets(), nil
 	}
 	return p.bookmarks.advance(ctx, q)
 }
 
-func (p postgreSQL) firstOffset(ctx context.Context, q querier) (sql.NullInt64, error) {
+func (p postgreSQL) FirstOffset(ctx context.Context, q Querier) (sql.NullInt64, error) {
 	if p.bookmarks != nil {
 		waiting, err := p.bookmarks.advance(ctx, q)
-		return waiting.first, err
+		return waiting.First, err
 	}
 
 	const query = `select (select "offset" from {table} order by "offset" limit 1)`
@@ -285,7 +285,7 @@ func (p postgreSQL) firstOffset(ctx context.Context, q querier) (sql.NullInt64, 
 	return first, err
 }
 
-func (p postgreSQL) lastOffset(ctx context.Context, q querier) (int64, error) {
+func (p postgreSQL) LastOffset(ctx context.Context, q Querier) (int64, error) {
 	const query = `select coalesce((select "offset" from {table} order by "offset" desc limit 1), 0)`
 
 	var last int64
@@ -293,7 +293,7 @@ func (p postgreSQL) lastOffset(ctx context.Context, q querier) (int64, error) {
 	return last, err
 }
 
-func (p postgreSQL) list(ctx context.Context, q querier, after, last int64, limit int) ([]entry, error) {
+func (p postgreSQL) List(ctx context.Context, q Querier, after, last int64, limit int) ([]Entry, error) {
 	const (
 		selectEntries = `select "offset", {stamp}, coalesce({payloadSize}, 0) from {table}
 		where `
@@ -330,7 +330,7 @@ func (p postgreSQL) fromStart(statement string, args ...any) (string, []any) {
 // pgOffsetInList matches the rows whose offset is in the comma-separated list $1.
 const pgOffsetInList = `"offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[])))`
 
-func (p postgreSQL) load(ctx context.Context, q querier, offsets []int64) ([]storedMessage, error) {
+func (p postgreSQL) Load(ctx context.Context, q Querier, offsets []int64) ([]Message, error) {
 	const query = `select "offset", {stamp}, payload from {table} where ` + pgOffsetInList + ` order by "offset"`
 	return queryMessages(ctx, q, p.expand(query), joinInts(offsets))
 }
@@ -355,7 +355,7 @@ const (
 		and ` + pgStampInList + ` and ` + pgHasLock
 )
 
-func (p postgreSQL) delete(ctx context.Context, q querier, published []rowID) error {
+func (p postgreSQL) Delete(ctx context.Context, q Querier, published []RowID) error {
 	deleted, err := p.deleteRows(ctx, q, published)
 	if err != nil {
 		return err
@@ -365,18 +365,18 @@ func (p postgreSQL) delete(ctx context.Context, q querier, published []rowID) er
 	// operator may have discarded it, which moves the lease to a later row. A ttl of zero releases
 	// it there.
 	if deleted < int64(len(published)) {
-		return p.setMovedLeaseExpiry(ctx, q, published[0].offset, 0)
+		return p.setMovedLeaseExpiry(ctx, q, published[0].Offset, 0)
 	}
 	return nil
 }
 
 // deleteRows deletes messages and returns how many of them still existed.
-func (p postgreSQL) deleteRows(ctx context.Context, q querier, ids []rowID) (int64, error) {
+func (p postgreSQL) deleteRows(ctx context.Context, q Querier, ids []RowID) (int64, error) {
 	offsets := make([]int64, len(ids))
 	stamps := make([]int64, len(ids))
 	for i, id := range ids {
-		offsets[i] = id.offset
-		stamps[i] = id.stamp
+		offsets[i] = id.Offset
+		stamps[i] = id.Stamp
 	}
 
 	run := func(query string) (int64, error) {
@@ -397,12 +397,12 @@ func (p postgreSQL) deleteRows(ctx context.Context, q querier, ids []rowID) (int
 	return deleted + missed, err
 }
 
-func (p postgreSQL) backlog(ctx context.Context, q querier) (backlogStats, error) {
+func (p postgreSQL) Backlog(ctx context.Context, q Querier) (Backlog, error) {
 	const query = `select count(*), coalesce(extract(epoch from timezone('UTC', now()) - min(created_at)), 0)::float8
 		from {table}`
 
-	var stats backlogStats
-	err := q.QueryRowContext(ctx, p.expand(query)).Scan(&stats.messages, &stats.ageSeconds)
+	var stats Backlog
+	err := q.QueryRowContext(ctx, p.expand(query)).Scan(&stats.Messages, &stats.AgeSeconds)
 	return stats, err
 }
 

@@ -1,4 +1,4 @@
-package outbox
+package dialect
 
 import (
 	"context"
@@ -27,7 +27,7 @@ const (
 	maxCopyWait       = 5 * time.Second
 )
 
-func migrateMySQL(ctx context.Context, db *sql.DB, cfg tableConfig) error {
+func migrateMySQL(ctx context.Context, db *sql.DB, cfg Config) error {
 	m, _, err := inspectMySQL(ctx, db, cfg)
 	if err != nil {
 		return err
@@ -37,18 +37,18 @@ func migrateMySQL(ctx context.Context, db *sql.DB, cfg tableConfig) error {
 	if err != nil {
 		return err
 	}
-	if isVitess && cfg.hasDelays {
+	if isVitess && cfg.HasDelays {
 		return errDelaysOnVitess
 	}
 
-	migrationConfig := tables.Config{Schema: cfg.schema, Logger: cfg.logger}
-	set := cfg.migrationSet
+	migrationConfig := tables.Config{Schema: cfg.Schema, Logger: cfg.Logger}
+	set := cfg.MigrationSet
 	set.IsSharded = isVitess && v.isSharded
 	if err := set.Migrate(ctx, tables.MySQL{}, db, migrationConfig); err != nil {
 		return err
 	}
 
-	if cfg.hasDelays {
+	if cfg.HasDelays {
 		if err := set.Delayed().Migrate(ctx, tables.MySQL{}, db, migrationConfig); err != nil {
 			return err
 		}
