@@ -25,6 +25,7 @@ var libraries = []string{
 	"/idempotency/internal/database/handlertx.",
 	"/idempotency/internal/database/unjoined.",
 	"/idempotency/outbox.",
+	"/idempotency/outbox/internal/dialect.",
 	"/idempotency/postgres.",
 	"/idempotency/sqlstore.",
 	"/jackc/pgx/",
