@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"strings"
 	"sync"
 	"time"
 
@@ -109,14 +108,9 @@ func (r *failureReporter) note(err error) {
 		}
 	}
 
-	attempt.Error = textToSave(err)
+	attempt.Error = fault.StorableText(err)
 	r.pending = &attempt
 	r.pendingTopic = topic
-}
-
-func textToSave(err error) string {
-	text := strings.ToValidUTF8(fault.Shorten(err).Error(), "?")
-	return strings.ReplaceAll(text, "\x00", "?")
 }
 
 // forget drops a failure that's over, which could otherwise outrank the next one.
@@ -182,7 +176,7 @@ func (r *failureReporter) takePending() *outboxes.Attempt {
 	// to get the broker's own error. That may never be the reported message.
 	cause := r.topicErrors[r.pendingTopic]
 	if cause != nil && outboxes.DetailOf(attempt.Error) == outboxes.DetailOpenBreaker {
-		attempt.Error = textToSave(cause)
+		attempt.Error = fault.StorableText(cause)
 	}
 	clear(r.topicErrors)
 

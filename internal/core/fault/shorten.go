@@ -16,6 +16,12 @@ func Shorten(err error) error {
 	return shortError{text: cutMiddle(text), cause: err}
 }
 
+// StorableText shortens err's message and replaces the characters that databases reject.
+func StorableText(err error) string {
+	text := strings.ToValidUTF8(Shorten(err).Error(), "?")
+	return strings.ReplaceAll(text, "\x00", "?")
+}
+
 // cutMiddle shortens an overlong message. It keeps the end, which describes the innermost cause.
 func cutMiddle(text string) string {
 	const gap = " ... (see the log for the full error) ... "

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -152,7 +151,7 @@ func (f *Failures) sweep(ctx context.Context, eventID string) {
 // SQLite, the write has to wait for other events' handlers, which shouldn't keep this message from
 // the dead-letter queue.
 func (f *Failures) save(ctx context.Context, result event.Result) {
-	text := storableText(result.Err)
+	text := fault.StorableText(result.Err)
 
 	key := result.Key
 	if errors.Is(result.Err, fault.ErrInvalidKey) {
@@ -224,11 +223,4 @@ func (f *Failures) rememberKey(key event.Key) {
 		f.savedKeys.Clear()
 	}
 	f.savedKeys.Store(key, nil)
-}
-
-// storableText shortens err's message and replaces the characters that databases reject.
-func storableText(err error) string {
-	text := fault.Shorten(err).Error()
-	text = strings.ToValidUTF8(text, "?")
-	return strings.ReplaceAll(text, "\x00", "?")
 }

@@ -88,7 +88,16 @@ func findKeyspace(ctx context.Context, db *sql.DB, schemaPrefix string) (keyspac
 	if !isVitess {
 		return keyspace{}, nil
 	}
+	return readKeyspace(ctx, db, schemaPrefix)
+}
 
+// IsKeyspaceSharded reports whether the Vitess keyspace that schemaPrefix names is sharded.
+func IsKeyspaceSharded(ctx context.Context, db *sql.DB, schemaPrefix string) (bool, error) {
+	found, err := readKeyspace(ctx, db, schemaPrefix)
+	return found.isSharded, err
+}
+
+func readKeyspace(ctx context.Context, db *sql.DB, schemaPrefix string) (keyspace, error) {
 	rows, err := db.QueryContext(ctx, "show vschema keyspaces")
 	if err != nil {
 		return keyspace{}, err
@@ -97,7 +106,7 @@ func findKeyspace(ctx context.Context, db *sql.DB, schemaPrefix string) (keyspac
 
 	for rows.Next() {
 		var candidate keyspace
-		var ignored string
+		var ignored sql.NullString
 		if err := rows.Scan(&candidate.name, &candidate.isSharded, &ignored, &ignored); err != nil {
 			return keyspace{}, err
 		}

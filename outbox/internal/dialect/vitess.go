@@ -10,6 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
@@ -41,37 +42,12 @@ func detectVitess(ctx context.Context, m mySQL) (vitess, bool, error) {
 		return vitess{}, false, err
 	}
 
-	isSharded, err := isKeyspaceSharded(ctx, m.db, m.schema)
+	isSharded, err := migrations.IsKeyspaceSharded(ctx, m.db, m.schema)
 	if err != nil {
 		return vitess{}, false, err
 	}
 
 	return vitess{mySQL: m, session: session, isSharded: isSharded}, true, nil
-}
-
-// isKeyspaceSharded reports whether a keyspace is sharded. tablePrefix is its quoted name, followed
-// by a dot.
-func isKeyspaceSharded(ctx context.Context, db *sql.DB, tablePrefix string) (bool, error) {
-	type keyspace struct {
-		name      string
-		isSharded bool
-	}
-	scan := func(rows *sql.Rows, k *keyspace) error {
-		var ignored any
-		return rows.Scan(&k.name, &k.isSharded, &ignored, &ignored)
-	}
-
-	keyspaces, err := queryAll(ctx, db, scan, "show vschema keyspaces")
-	if err != nil {
-		return false, err
-	}
-
-	for _, k := range keyspaces {
-		if k.isSharded && "`"+k.name+"`." == tablePrefix {
-			return true, nil
-		}
-	}
-	return false, nil
 }
 
 func (vitess) OpenDelayed(context.Context, Config) (DelayedTable, error) {
