@@ -27,13 +27,13 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 		t.discard(ctx)
 		return nil, nil, fmt.Errorf("postgres: claim: %w", err)
 	}
-	if result.isNew {
+	if result.IsNew {
 		t.mayHoldSessionLocks = true
 		return t, nil, nil
 	}
 
 	_ = t.release(ctx) // The event is a duplicate even if the cleanup fails.
-	return nil, result.record, nil
+	return nil, result.Record, nil
 }
 
 // warnOfHotRows logs a warning if most of the events in flight keep waiting for the same row locks.
@@ -44,55 +44,44 @@ func (t *tx) warnOfHotRows(ctx context.Context) {
 	})
 }
 
-// claimResult is the outcome of trying to claim an event.
-type claimResult struct {
-	isNew bool
-
-	// record is a duplicate's existing claim, or nil if that was purged before it could be read.
-	record *idempotency.Record
-
-	// hasStandbys is set for a duplicate if the server has synchronous standbys.
-	hasStandbys bool
-}
-
 // claim either claims the event or confirms that it's a duplicate that can be acked.
-func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error) {
+func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claims.Result, error) {
 	result, err := t.insertOrRead(ctx, c)
 	if err != nil {
-		return claimResult{}, claims.WrapInvalidKey(err)
+		return claims.Result{}, claims.WrapInvalidKey(err)
 	}
-	if result.isNew {
+	if result.IsNew {
 		return result, nil
 	}
 
-	if err := t.confirmDuplicate(ctx, result); err != nil {
-		return claimResult{}, err
+	if err := result.ConfirmDuplicate(ctx, t.exec); err != nil {
+		return claims.Result{}, err
 	}
 	return result, nil
 }
 
 // insertOrRead inserts the event's claim and leaves the transaction open, or reads the existing
 // claim if the event is a duplicate.
-func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult, error) {
+func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claims.Result, error) {
 	// During a replay, Peek looks for the claim without beginning a transaction. It recognizes a
 	// replay by the consecutive duplicates that are reported to RecordInsert below.
 	record, hasStandbys, err := t.store.parts.Claims.Peek(ctx, c.SubscriberID, t.readRecord)
 	if err != nil {
-		return claimResult{}, err
+		return claims.Result{}, err
 	}
 	if record != nil {
-		return claimResult{record: record, hasStandbys: hasStandbys}, nil
+		return claims.Result{Record: record, HasStandbys: hasStandbys}, nil
 	}
 
 	isDuplicate, err := t.beginAndInsert(ctx, c)
 	t.store.parts.Claims.RecordInsert(c.SubscriberID, isDuplicate)
 	if err != nil {
-		return claimResult{}, err
+		return claims.Result{}, err
 	}
 	if isDuplicate {
 		return t.readDuplicate(ctx)
 	}
-	return claimResult{isNew: true}, nil
+	return claims.Result{IsNew: true}, nil
 }
 
 // beginAndInsert begins the transaction, inserts the claim and runs everything else that has to
@@ -160,31 +149,19 @@ func (t *tx) prepareSession(ctx context.Context) error {
 }
 
 // readDuplicate reads the existing claim and rolls back, in one round trip.
-func (t *tx) readDuplicate(ctx context.Context) (claimResult, error) {
-	var result claimResult
+func (t *tx) readDuplicate(ctx context.Context) (claims.Result, error) {
+	var result claims.Result
 	batch := &pgx.Batch{}
 	batch.Queue(t.store.parts.Claims.Record, t.key.SubscriberID, t.key.EventID).Query(func(rows pgx.Rows) (err error) {
-		result.record, result.hasStandbys, err = claims.ReadRecord(rows, t.key)
+		result.Record, result.HasStandbys, err = claims.ReadRecord(rows, t.key)
 		return err
 	})
 	batch.Queue("rollback")
 
 	if err := t.conn.SendBatch(ctx, batch).Close(); err != nil {
-		return claimResult{}, err
+		return claims.Result{}, err
 	}
 	return result, nil
-}
-
-// confirmDuplicate returns nil once it's safe to ack a duplicate. The original claim must still
-// exist, and must have reached any synchronous standbys, or a failover could lose the event.
-func (t *tx) confirmDuplicate(ctx context.Context, result claimResult) error {
-	if result.record == nil {
-		return claims.ErrPurged
-	}
-	if !result.hasStandbys {
-		return nil
-	}
-	return tables.AwaitStandbys(ctx, t.exec)
 }
 
 // discard closes and releases the connection after a failed claim. An earlier handler may have

@@ -38,12 +38,12 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 		t.release(ctx)
 		return nil, nil, fmt.Errorf("sqlstore: claim: %w", err)
 	}
-	if result.isNew {
+	if result.IsNew {
 		return t, nil, nil
 	}
 
 	t.release(ctx)
-	return nil, result.record, nil
+	return nil, result.Record, nil
 }
 
 // warnOfHotRows logs a warning if most of the events in flight keep waiting for the same row locks.
@@ -55,56 +55,45 @@ func (t *tx) warnOfHotRows(ctx context.Context) {
 	})
 }
 
-// claimResult is the outcome of trying to claim an event.
-type claimResult struct {
-	isNew bool
-
-	// record is a duplicate's existing claim, or nil if that was purged before it could be read.
-	record *idempotency.Record
-
-	// hasStandbys is set for a duplicate if the server has synchronous standbys.
-	hasStandbys bool
-}
-
 // claim either claims the event or confirms that it's a duplicate that can be acked.
-func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error) {
+func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claims.Result, error) {
 	result, err := t.insertOrRead(ctx, c)
 	if err != nil {
-		return claimResult{}, claims.WrapInvalidKey(err)
+		return claims.Result{}, claims.WrapInvalidKey(err)
 	}
-	if result.isNew {
+	if result.IsNew {
 		return result, nil
 	}
 
-	if err := t.confirmDuplicate(ctx, result); err != nil {
-		return claimResult{}, err
+	if err := result.ConfirmDuplicate(ctx, t.exec); err != nil {
+		return claims.Result{}, err
 	}
 	return result, nil
 }
 
 // insertOrRead inserts the event's claim and leaves the transaction open, or reads the existing
 // claim if the event is a duplicate.
-func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claimResult, error) {
+func (t *tx) insertOrRead(ctx context.Context, c idempotency.Claim) (claims.Result, error) {
 	// During a replay, Peek looks for the claim without beginning a transaction. It recognizes a
 	// replay by the consecutive duplicates that are reported to RecordInsert below.
 	record, hasStandbys, err := t.store.parts.Claims.Peek(ctx, c.SubscriberID, t.readRecord)
 	if err != nil {
-		return claimResult{}, err
+		return claims.Result{}, err
 	}
 	if record != nil {
-		return claimResult{record: record, hasStandbys: hasStandbys}, nil
+		return claims.Result{Record: record, HasStandbys: hasStandbys}, nil
 	}
 
 	isDuplicate, err := t.prepareForHandler(ctx, c)
 	t.store.parts.Claims.RecordInsert(c.SubscriberID, isDuplicate)
 	if err != nil {
 		_ = t.sendRollback(ctx) // A failed rollback closes the connection, which also rolls back.
-		return claimResult{}, err
+		return claims.Result{}, err
 	}
 	if isDuplicate {
 		return t.readDuplicate(ctx)
 	}
-	return claimResult{isNew: true}, nil
+	return claims.Result{IsNew: true}, nil
 }
 
 // prepareForHandler begins the transaction, inserts the claim and runs everything else that has to
@@ -234,7 +223,7 @@ func (t *tx) checkGate(ctx context.Context) error {
 }
 
 // readDuplicate reads the existing claim and rolls back.
-func (t *tx) readDuplicate(ctx context.Context) (claimResult, error) {
+func (t *tx) readDuplicate(ctx context.Context) (claims.Result, error) {
 	record, hasStandbys, err := t.readRecord(ctx, t.store.parts.Claims.Record)
 
 	// On some databases, the query includes the ROLLBACK to save a round trip.
@@ -244,19 +233,7 @@ func (t *tx) readDuplicate(ctx context.Context) (claimResult, error) {
 	}
 
 	if err != nil {
-		return claimResult{}, err
+		return claims.Result{}, err
 	}
-	return claimResult{record: record, hasStandbys: hasStandbys}, nil
-}
-
-// confirmDuplicate returns nil once it's safe to ack a duplicate. The original claim must still
-// exist, and must have reached any synchronous standbys, or a failover could lose the event.
-func (t *tx) confirmDuplicate(ctx context.Context, result claimResult) error {
-	if result.record == nil {
-		return claims.ErrPurged
-	}
-	if !result.hasStandbys {
-		return nil
-	}
-	return tables.AwaitStandbys(ctx, t.exec)
+	return claims.Result{Record: record, HasStandbys: hasStandbys}, nil
 }

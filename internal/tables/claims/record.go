@@ -10,6 +10,29 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
+// Result is the outcome of trying to claim an event.
+type Result struct {
+	IsNew bool
+
+	// Record is a duplicate's existing claim, or nil if that was purged before it could be read.
+	Record *idempotency.Record
+
+	// HasStandbys is set for a duplicate if the server has synchronous standbys.
+	HasStandbys bool
+}
+
+// ConfirmDuplicate returns nil once it's safe to ack a duplicate. The original claim must still
+// exist, and must have reached any synchronous standbys, or a failover could lose the event.
+func (r Result) ConfirmDuplicate(ctx context.Context, exec tables.Exec) error {
+	if r.Record == nil {
+		return ErrPurged
+	}
+	if !r.HasStandbys {
+		return nil
+	}
+	return tables.AwaitStandbys(ctx, exec)
+}
+
 // Lookup implements [idempotency.Operator].
 func (t *Table) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.Record, error) {
 	var record *idempotency.Record
