@@ -84,6 +84,49 @@ func EachRow(scan func(row *sql.Rows) error) func(rows *sql.Rows) error {
 	}
 }
 
+// Querier is a pool, a connection or a transaction.
+type Querier interface {
+	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
+}
+
+// QueryEach runs a query and calls visit for each row.
+func QueryEach(ctx context.Context, q Querier, visit func(*sql.Rows) error, query string, args ...any) error {
+	rows, err := q.QueryContext(ctx, query, args...) //nolint:rowserrcheck // EachRow checks rows.Err.
+	if err != nil {
+		return err
+	}
+	defer func() { _ = rows.Close() }()
+
+	return EachRow(visit)(rows)
+}
+
+// ScanFunc scans the current row into dest.
+type ScanFunc[T any] func(rows *sql.Rows, dest *T) error
+
+// QueryAll runs a query and returns all its rows. If the result breaks off, it returns the rows so
+// far along with the error. If a row can't be scanned, it returns no rows.
+func QueryAll[T any](ctx context.Context, q Querier, scan ScanFunc[T], query string, args ...any) ([]T, error) {
+	var results []T
+	collect := func(rows *sql.Rows) error {
+		// Scanning in place avoids an allocation per row.
+		var zero T
+		results = append(results, zero)
+		if err := scan(rows, &results[len(results)-1]); err != nil {
+			results = nil
+			return err
+		}
+		return nil
+	}
+
+	err := QueryEach(ctx, q, collect, query, args...)
+	return results, err
+}
+
+// ScanValue is the [ScanFunc] for a query with a single column.
+func ScanValue[T any](rows *sql.Rows, dest *T) error {
+	return rows.Scan(dest)
+}
+
 // Affected takes the results of ExecContext and returns the number of rows that the statement
 // changed.
 func Affected(result sql.Result, err error) (int64, error) {

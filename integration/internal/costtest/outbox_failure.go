@@ -50,6 +50,6 @@ func (s session) Exec(ctx context.Context, statement string, args ...any) error 
 	return dbtest.ErrorOf(s.conn.ExecContext(ctx, statement, args...))
 }
 
-func (s session) Query(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+func (s session) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
 	return s.conn.QueryContext(ctx, query, args...)
 }

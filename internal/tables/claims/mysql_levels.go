@@ -82,18 +82,9 @@ func findIndirectReaders(ctx context.Context, db *sql.DB, levels *handlertx.Leve
 
 // addReaders passes each name that query returns to levels.AddReader.
 func addReaders(ctx context.Context, db *sql.DB, levels *handlertx.Levels, query string) error {
-	rows, err := db.QueryContext(ctx, query)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = rows.Close() }()
-
-	for rows.Next() {
-		var name string
-		if err := rows.Scan(&name); err != nil {
-			return err
-		}
+	names, err := tables.QueryAll(ctx, db, tables.ScanValue[string], query)
+	for _, name := range names {
 		levels.AddReader(name)
 	}
-	return rows.Err()
+	return err
 }

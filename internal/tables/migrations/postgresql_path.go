@@ -4,6 +4,8 @@ import (
 	"context"
 	"database/sql"
 	"slices"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // schemaChoice is the result of [chooseSchema].
@@ -116,16 +118,8 @@ const searchPathQuery = `with entry as (
 
 // readSearchPath returns the schemas on the search path in order, followed by public as a fallback.
 func readSearchPath(ctx context.Context, db *sql.DB, table string) ([]pathEntry, error) {
-	rows, err := db.QueryContext(ctx, searchPathQuery, table)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = rows.Close() }()
-
-	var entries []pathEntry
-	for rows.Next() {
-		var entry pathEntry
-		err := rows.Scan(
+	scan := func(rows *sql.Rows, entry *pathEntry) error {
+		return rows.Scan(
 			&entry.name,
 			&entry.isInPath,
 			&entry.isUserSchema,
@@ -136,12 +130,8 @@ func readSearchPath(ctx context.Context, db *sql.DB, table string) ([]pathEntry,
 			&entry.isGrantedDirectly,
 			&entry.columnComment,
 		)
-		if err != nil {
-			return nil, err
-		}
-		entries = append(entries, entry)
 	}
-	return entries, rows.Err()
+	return tables.QueryAll(ctx, db, scan, searchPathQuery, table)
 }
 
 // chooseFirstOrLater chooses the first usable schema, unless it lacks the table and a later schema

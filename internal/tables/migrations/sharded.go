@@ -98,23 +98,21 @@ func IsKeyspaceSharded(ctx context.Context, db *sql.DB, schemaPrefix string) (bo
 }
 
 func readKeyspace(ctx context.Context, db *sql.DB, schemaPrefix string) (keyspace, error) {
-	rows, err := db.QueryContext(ctx, "show vschema keyspaces")
+	scan := func(rows *sql.Rows, k *keyspace) error {
+		var ignored sql.NullString
+		return rows.Scan(&k.name, &k.isSharded, &ignored, &ignored)
+	}
+	keyspaces, err := tables.QueryAll(ctx, db, scan, "show vschema keyspaces")
 	if err != nil {
 		return keyspace{}, err
 	}
-	defer func() { _ = rows.Close() }()
 
-	for rows.Next() {
-		var candidate keyspace
-		var ignored sql.NullString
-		if err := rows.Scan(&candidate.name, &candidate.isSharded, &ignored, &ignored); err != nil {
-			return keyspace{}, err
-		}
+	for _, candidate := range keyspaces {
 		if "`"+candidate.name+"`." == schemaPrefix {
 			return candidate, nil
 		}
 	}
-	return keyspace{}, rows.Err()
+	return keyspace{}, nil
 }
 
 // vindex is a table's primary vindex, which Vitess uses to assign each row to a shard.

@@ -18,8 +18,8 @@ var ErrNoFailureTable = errors.New("table " + failureTable + " is missing, " +
 
 // Session runs statements in a forwarder's transaction. Their parameters are $1, $2 and so on.
 type Session interface {
+	tables.Querier
 	Exec(ctx context.Context, statement string, args ...any) error
-	Query(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 }
 
 // FailureWriter maintains an outbox's [Failure] on behalf of a forwarder, which has no store.
@@ -53,7 +53,7 @@ func (w FailureWriter) Update(ctx context.Context, s Session, attempt *Attempt) 
 	key := failureKeyPrefix + box.name()
 
 	var saved failureRows
-	err = queryEach(ctx, s, log.render(w.statements.list), key, saved.scan)
+	err = tables.QueryEach(ctx, s, saved.scan, log.render(w.statements.list), key)
 	if isMissing(err) || isDenied(err) {
 		return false, ErrNoFailureTable
 	}
@@ -95,9 +95,8 @@ func (w FailureWriter) findLog(ctx context.Context, s Session) (outbox, error) {
 
 	switch w.dialect.(type) {
 	case tables.PostgreSQL:
-		err := queryEach(ctx, s, findLogOnPostgreSQL, w.box.schemaPrefix, func(row *sql.Rows) error {
-			return row.Scan(&log.schemaPrefix)
-		})
+		scan := func(row *sql.Rows) error { return row.Scan(&log.schemaPrefix) }
+		err := tables.QueryEach(ctx, s, scan, findLogOnPostgreSQL, w.box.schemaPrefix)
 		if err == nil && log.schemaPrefix == "" {
 			err = ErrNoFailureTable
 		}
@@ -105,10 +104,11 @@ func (w FailureWriter) findLog(ctx context.Context, s Session) (outbox, error) {
 
 	case tables.MySQL:
 		database := tables.Unquote(strings.TrimSuffix(w.box.schemaPrefix, "."))
-		err := queryEach(ctx, s, findClaimsOnMySQL, database, func(*sql.Rows) error {
+		useOutboxSchema := func(*sql.Rows) error {
 			log.schemaPrefix = w.box.schemaPrefix
 			return nil
-		})
+		}
+		err := tables.QueryEach(ctx, s, useOutboxSchema, findClaimsOnMySQL, database)
 		return log, err
 
 	default:
@@ -168,18 +168,7 @@ func (w FailureWriter) insert(ctx context.Context, s Session, log outbox, key st
 // readStamp returns a message's stamp, or NULL if the message has left the outbox.
 func (w FailureWriter) readStamp(ctx context.Context, s Session, number int64) (sql.NullInt64, error) {
 	var stamp sql.NullInt64
-	err := queryEach(ctx, s, w.box.render(w.statements.stamp), number, func(row *sql.Rows) error {
-		return row.Scan(&stamp)
-	})
+	scan := func(row *sql.Rows) error { return row.Scan(&stamp) }
+	err := tables.QueryEach(ctx, s, scan, w.box.render(w.statements.stamp), number)
 	return stamp, err
-}
-
-func queryEach(ctx context.Context, s Session, query string, arg any, scan func(row *sql.Rows) error) error {
-	rows, err := s.Query(ctx, query, arg) //nolint:rowserrcheck // EachRow checks rows.Err.
-	if err != nil {
-		return err
-	}
-	defer func() { _ = rows.Close() }()
-
-	return tables.EachRow(scan)(rows)
 }

@@ -63,7 +63,7 @@ func (tx nameTx) auditSubjectsWhere(
 	list, ids := inListFunc(rows, func(r row) any { return r.id })
 	query := tx.expand(`select subscriber_id, event_id, {selectBytes uuid}, {selectBytes topic}, {selectBytes context}
 		from {schema}idempotency_parked p {usePrimaryKey} where id in ` + list + " and " + condition + " {noLimit}")
-	return queryAll(ctx, tx.conn, scanAuditSubject, query, append(ids, conditionArgs...)...)
+	return tables.QueryAll(ctx, tx.conn, scanAuditSubject, query, append(ids, conditionArgs...)...)
 }
 
 func scanAuditSubject(rows *sql.Rows, s *audit.Subject) error {

@@ -93,7 +93,7 @@ func (t *Table) claimableRows(ctx context.Context, conn tables.Conn, rows []row)
 	list, args := inListFunc(withID, func(r row) any { return r.eventHash })
 	query := t.expand("select event_hash from {schema}idempotency_parked {useIndex event} where event_hash in " + list +
 		" and bytes >= 0 {noLimit}")
-	parkedHashes, err := queryAll(ctx, conn, scanValue[string], query, args...)
+	parkedHashes, err := tables.QueryAll(ctx, conn, tables.ScanValue[string], query, args...)
 	if err != nil {
 		return nil, err
 	}

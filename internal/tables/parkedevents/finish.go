@@ -215,5 +215,6 @@ func (tx nameTx) finishInOneStatement(ctx context.Context, batch []*finishReques
 		return nil
 	}
 
-	return queryEach(ctx, tx.conn, scanIntoRequest, tx.finish, ids, hashesWithIDs, leaseMicros, tx.name, tx.revision)
+	return tables.QueryEach(ctx, tx.conn, scanIntoRequest, tx.finish,
+		ids, hashesWithIDs, leaseMicros, tx.name, tx.revision)
 }

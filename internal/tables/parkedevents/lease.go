@@ -72,7 +72,7 @@ func (t *Table) findAndLease(ctx context.Context, req leaseRequest) ([]parked.Le
 // leaseCandidates runs the request's query under the lock, and leases the events that may run
 // together. It returns no events if it fails.
 func (tx nameTx) leaseCandidates(ctx context.Context, req leaseRequest) ([]parked.Leased, error) {
-	candidates, err := queryAll(ctx, tx.conn, scanCandidate, req.query, req.queryArgs()...)
+	candidates, err := tables.QueryAll(ctx, tx.conn, scanCandidate, req.query, req.queryArgs()...)
 	if err != nil || len(candidates) == 0 {
 		return nil, err
 	}
@@ -139,7 +139,7 @@ func (tx nameTx) loadLeased(ctx context.Context, ids []int64) ([]parked.Leased, 
 		return scanLeased(rows, e)
 	}
 
-	found, err := queryAll(ctx, tx.conn, scan, query, idArgs...)
+	found, err := tables.QueryAll(ctx, tx.conn, scan, query, idArgs...)
 	if err != nil {
 		return nil, err
 	}

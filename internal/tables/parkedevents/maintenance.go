@@ -55,7 +55,7 @@ func (t *Table) tryLockNames(ctx context.Context, conn tables.Conn, names []stri
 	list, args := inList(names)
 	query := t.expand("select name from {schema}idempotency_parked_name where name in " + list +
 		" {noLimit} {skipLocked}")
-	return queryAll(ctx, conn, scanValue[string], query, args...)
+	return tables.QueryAll(ctx, conn, tables.ScanValue[string], query, args...)
 }
 
 func (t *Table) saveHeartbeats(ctx context.Context, conn tables.Conn, names []string) error {
@@ -70,7 +70,7 @@ func (t *Table) saveHeartbeats(ctx context.Context, conn tables.Conn, names []st
 // duplicates. That can happen if the delivery had lost its lease, or if its gate read a snapshot
 // from before the event was parked.
 func (t *Table) retryProcessed(ctx context.Context, name string) error {
-	ids, err := queryPool(ctx, t, scanValue[int64], t.processed, name)
+	ids, err := queryPool(ctx, t, tables.ScanValue[int64], t.processed, name)
 	if err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (tx nameTx) recountQueues(ctx context.Context) error {
 	// Only the head has a nonzero line_events, so the sum is the queue's recorded length.
 	query := tx.expand(`select line, count(*), sum(bytes) from {schema}idempotency_parked
 		where name = ? and line is not null group by line having count(*) <> sum(line_events) {noLimit}`)
-	miscounted, err := queryAll(ctx, tx.conn, scan, query, tx.name)
+	miscounted, err := tables.QueryAll(ctx, tx.conn, scan, query, tx.name)
 	if err != nil {
 		return err
 	}

@@ -52,7 +52,7 @@ func (t *Table) pollTotals(ctx context.Context) ([]parked.Backlog, error) {
 
 	var backlogs []parked.Backlog
 	err := t.tables.WithConn(ctx, nil, func(conn *sql.Conn) (err error) {
-		backlogs, err = queryAll(ctx, t.tables.On(conn), scanBacklog, query)
+		backlogs, err = tables.QueryAll(ctx, t.tables.On(conn), scanBacklog, query)
 		return err
 	})
 	return backlogs, err
@@ -103,6 +103,6 @@ func scanName(rows *sql.Rows, n *parked.Name) error {
 
 // HasClaims implements [parked.Table].
 func (t *Table) HasClaims(ctx context.Context, subscriberID string) (bool, error) {
-	rows, err := queryPool(ctx, t, scanValue[int], t.anyClaim, subscriberID)
+	rows, err := queryPool(ctx, t, tables.ScanValue[int], t.anyClaim, subscriberID)
 	return len(rows) > 0, tables.WrapError("look for a subscriber's claims", err)
 }

@@ -9,58 +9,23 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// scanFunc scans the current row into dest.
-type scanFunc[T any] func(rows *sql.Rows, dest *T) error
-
-// queryAll runs a query on conn and returns all its rows. If the result breaks off, it returns the
-// rows so far along with the error. If a row can't be scanned, it returns no rows.
-func queryAll[T any](ctx context.Context, conn tables.Conn, scan scanFunc[T], query string, args ...any) ([]T, error) {
-	var results []T
-	collect := func(rows *sql.Rows) error {
-		var result T
-		if err := scan(rows, &result); err != nil {
-			results = nil
-			return err
-		}
-		results = append(results, result)
-		return nil
-	}
-
-	err := queryEach(ctx, conn, collect, query, args...)
-	return results, err
-}
-
-// queryEach runs a query on conn and calls visit for each row.
-func queryEach(ctx context.Context, conn tables.Conn, visit func(*sql.Rows) error, query string, args ...any) error {
-	rows, err := conn.QueryContext(ctx, query, args...)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = rows.Close() }()
-
-	for rows.Next() {
-		if err := visit(rows); err != nil {
-			return err
-		}
-	}
-	return rows.Err()
-}
-
-// queryPool is like [queryAll], but takes its own connection from the pool.
-func queryPool[T any](ctx context.Context, t *Table, scan scanFunc[T], query string, args ...any) ([]T, error) {
+// queryPool is like [tables.QueryAll], but takes its own connection from the pool.
+func queryPool[T any](ctx context.Context, t *Table, scan tables.ScanFunc[T], query string, args ...any) ([]T, error) {
 	var results []T
 	err := t.readOnly(ctx, func(conn tables.Conn) (err error) {
-		results, err = queryAll(ctx, conn, scan, query, args...)
+		results, err = tables.QueryAll(ctx, conn, scan, query, args...)
 		return err
 	})
 	return results, err
 }
 
 // queryForOperator expands a query and returns all its rows; see [Table.readForOperator].
-func queryForOperator[T any](ctx context.Context, t *Table, scan scanFunc[T], query string, args ...any) ([]T, error) {
+func queryForOperator[T any](
+	ctx context.Context, t *Table, scan tables.ScanFunc[T], query string, args ...any,
+) ([]T, error) {
 	var results []T
 	err := t.readForOperator(ctx, func(conn tables.Conn) (err error) {
-		results, err = queryAll(ctx, conn, scan, t.expand(query), args...)
+		results, err = tables.QueryAll(ctx, conn, scan, t.expand(query), args...)
 		return err
 	})
 	return results, err
@@ -102,11 +67,6 @@ func blob[T ~string | ~[]byte](data T) any {
 
 func truncate[T ~string | ~[]byte](data T, maxBytes int) T {
 	return data[:min(len(data), maxBytes)]
-}
-
-// scanValue is the [scanFunc] for a query with a single column.
-func scanValue[T any](rows *sql.Rows, dest *T) error {
-	return rows.Scan(dest)
 }
 
 // encodedText is like [tables.Bytes], but scans into a string.

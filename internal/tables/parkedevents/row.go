@@ -76,7 +76,7 @@ func (r row) matchesLease(e parked.Leased) bool {
 
 // findRow runs a query for the columns of [selectRows], and returns the first row or nil.
 func findRow(ctx context.Context, conn tables.Conn, query string, args ...any) (*row, error) {
-	rows, err := queryAll(ctx, conn, scanRow, query, args...)
+	rows, err := tables.QueryAll(ctx, conn, scanRow, query, args...)
 	if err != nil || len(rows) == 0 {
 		return nil, err
 	}
@@ -87,7 +87,7 @@ func findRow(ctx context.Context, conn tables.Conn, query string, args ...any) (
 func (t *Table) findRows(ctx context.Context, conn tables.Conn, ids []int64, filter func(row) bool) ([]row, error) {
 	list, args := inList(ids)
 	query := t.expand(selectRows + "{usePrimaryKey} where id in " + list + " order by id {noLimit}")
-	rows, err := queryAll(ctx, conn, scanRow, query, args...)
+	rows, err := tables.QueryAll(ctx, conn, scanRow, query, args...)
 	if err != nil {
 		return nil, err
 	}

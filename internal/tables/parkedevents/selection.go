@@ -10,6 +10,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // maxActionBatch limits how many events one transaction retries or discards, because consumers wait
@@ -72,7 +73,7 @@ func (t *Table) resolveHeads(
 	ctx context.Context, name string, maxRevision int64, condition string, conditionArg any,
 ) ([]eventSet, error) {
 	query := t.expand("select id " + fromHeads + " and " + condition + " {noLimit}")
-	ids, err := queryPool(ctx, t, scanValue[int64], query, name, conditionArg)
+	ids, err := queryPool(ctx, t, tables.ScanValue[int64], query, name, conditionArg)
 	if err != nil {
 		return nil, err
 	}

@@ -96,7 +96,7 @@ func (t *Table) checkWritePrivileges(ctx context.Context, conn tables.Conn) erro
 	ignorePlan := func(*sql.Rows) error { return nil }
 
 	for _, statement := range writes {
-		if err := queryEach(ctx, conn, ignorePlan, "explain "+t.expand(statement)); err != nil {
+		if err := tables.QueryEach(ctx, conn, ignorePlan, "explain "+t.expand(statement)); err != nil {
 			return err
 		}
 	}

@@ -108,7 +108,7 @@ func (t *Table) Errors(ctx context.Context, token string, limit int) (parked.Err
 	}
 
 	err = t.readForOperator(ctx, func(conn tables.Conn) error {
-		return queryEach(ctx, conn, countError, t.expand(selectErrors), parsed.name, parsed.group, parsed.revision)
+		return tables.QueryEach(ctx, conn, countError, t.expand(selectErrors), parsed.name, parsed.group, parsed.revision)
 	})
 	return parked.ListErrors(counts, limit), err
 }
@@ -126,7 +126,7 @@ func (t *Table) Progress(ctx context.Context, name string, since int64) (parked.
 	}
 
 	err := t.readForOperator(ctx, func(conn tables.Conn) error {
-		return queryEach(ctx, conn, scan, t.expand(selectProgress), since, since, name, since)
+		return tables.QueryEach(ctx, conn, scan, t.expand(selectProgress), since, since, name, since)
 	})
 	return progress, err
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"database/sql"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // DueCheckInterval is how often a scheduler looks for messages, and also how far it looks ahead.
@@ -83,7 +85,7 @@ func queryDelayedEntries(ctx context.Context, q Querier, query string, args ...a
 	scan := func(rows *sql.Rows, e *DelayedEntry) error {
 		return rows.Scan(&e.ID, &e.Size, &e.dueAt, &e.listedAt)
 	}
-	return queryAll(ctx, q, scan, query, args...)
+	return tables.QueryAll(ctx, q, scan, query, args...)
 }
 
 // DelayedRows returns the SQL that follows FROM to select the messages with the given IDs.

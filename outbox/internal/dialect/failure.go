@@ -45,7 +45,7 @@ func (s postgreSQLFailureSession) Exec(ctx context.Context, statement string, ar
 	return err
 }
 
-func (s postgreSQLFailureSession) Query(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+func (s postgreSQLFailureSession) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
 	return s.conn.QueryContext(ctx, query, args...)
 }
 
@@ -58,7 +58,7 @@ func (s mySQLFailureSession) Exec(ctx context.Context, statement string, args ..
 	return execute(ctx, s.conn, tables.Bind(statement, args...))
 }
 
-func (s mySQLFailureSession) Query(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+func (s mySQLFailureSession) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
 	return s.conn.QueryContext(ctx, tables.Bind(query, args...))
 }
 
@@ -72,6 +72,6 @@ func (s sqliteFailureSession) Exec(ctx context.Context, statement string, args .
 	return s.outbox.execWrite(ctx, s.conn, statement, args...)
 }
 
-func (s sqliteFailureSession) Query(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+func (s sqliteFailureSession) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
 	return s.conn.QueryContext(context.WithoutCancel(ctx), query, args...)
 }

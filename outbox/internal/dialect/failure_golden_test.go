@@ -45,6 +45,6 @@ func (s unboundSession) Exec(ctx context.Context, statement string, _ ...any) er
 	return err
 }
 
-func (s unboundSession) Query(ctx context.Context, query string, _ ...any) (*sql.Rows, error) {
+func (s unboundSession) QueryContext(ctx context.Context, query string, _ ...any) (*sql.Rows, error) {
 	return s.db.QueryContext(ctx, query)
 }

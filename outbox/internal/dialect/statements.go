@@ -46,7 +46,7 @@ func queryMessages(ctx context.Context, q Querier, query string, args ...any) ([
 	scan := func(rows *sql.Rows, stored *Message) error {
 		return rows.Scan(&stored.Offset, &stored.Stamp, &stored.Envelope)
 	}
-	return queryAll(ctx, q, scan, query, args...)
+	return tables.QueryAll(ctx, q, scan, query, args...)
 }
 
 // queryEntries runs a query that selects each message's offset, stamp and size.
@@ -54,28 +54,7 @@ func queryEntries(ctx context.Context, q Querier, query string, args ...any) ([]
 	scan := func(rows *sql.Rows, e *Entry) error {
 		return rows.Scan(&e.Offset, &e.Stamp, &e.Size)
 	}
-	return queryAll(ctx, q, scan, query, args...)
-}
-
-// queryAll runs a query and reads each of its rows with scan.
-func queryAll[T any](
-	ctx context.Context, q Querier, scan func(*sql.Rows, *T) error, query string, args ...any,
-) ([]T, error) {
-	rows, err := q.QueryContext(ctx, query, args...)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = rows.Close() }()
-
-	var results []T
-	var row T // Reused to avoid an allocation per row.
-	for rows.Next() {
-		if err := scan(rows, &row); err != nil {
-			return nil, err
-		}
-		results = append(results, row)
-	}
-	return results, rows.Err()
+	return tables.QueryAll(ctx, q, scan, query, args...)
 }
 
 // joinRowIDs returns the offsets of ids as a list such as "1,2", and each offset with its stamp as a
