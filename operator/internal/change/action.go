@@ -80,7 +80,7 @@ type Action struct {
 	GroupAction string
 
 	// Undo is set for actions that succeed even if their IDs are mistyped.
-	Undo *undoHint
+	Undo *UndoHint
 
 	kind targetKind
 
@@ -95,8 +95,8 @@ type Action struct {
 // applyFunc makes a prepared change. It returns false if there was nothing left to change.
 type applyFunc func(ctx context.Context, store Store, c *Change) (changed bool, err error)
 
-// undoHint tells the user how to take back a change whose IDs may be mistyped.
-type undoHint struct {
+// UndoHint tells the user how to take back a change whose IDs may be mistyped.
+type UndoHint struct {
 	// Notice replaces the action's successText, which would promise an effect.
 	Notice string
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/operator/internal/report"
@@ -117,14 +118,14 @@ type Change struct {
 	MayBeMistyped bool
 
 	// Execution is zero until [Change.Execute] runs.
-	Execution execution
+	Execution Execution
 
 	// store is set by [Prepare], so a change that skipped it can't write.
 	store Store
 }
 
-// execution records how far a change got, for the log and the notice that follow it.
-type execution struct {
+// Execution records how far a change got, for the log and the notice that follow it.
+type Execution struct {
 	// token selects the events that the user confirmed, if the action uses one.
 	token string
 
@@ -266,6 +267,9 @@ type Target struct {
 
 	// pausedAt is the start of the pause that a resume would end.
 	pausedAt time.Time
+
+	// outboxDB is the database that holds OutboxMessage.
+	outboxDB stores.Database
 }
 
 // Version identifies the target's current state, like an ETag. For a set of events, it's a token

@@ -1,6 +1,7 @@
 package change
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -48,7 +49,16 @@ func prepareDiscardOutbox(ctx context.Context, store backend.Reader, c *Change) 
 		return missingMessageError(ctx, store, c.Owner)
 	}
 
+	// Once the message's shard is found, it doesn't matter if another one is down. It's looked up
+	// now, so that waiting for such a shard doesn't use up the time for the discard.
+	databases, err := databasesOf(ctx, c.store, backend.AllShards)
+	i := slices.IndexFunc(databases, func(db stores.Database) bool { return db.Shard == msg.DB.Shard })
+	if i < 0 {
+		return cmp.Or(err, ErrNothingToChange)
+	}
+
 	c.OutboxMessage = msg
+	c.outboxDB = databases[i]
 	c.Consequence += ", so to keep a copy, first run: " + msg.CopyCommand()
 	return nil
 }
@@ -63,22 +73,15 @@ func missingMessageError(ctx context.Context, store backend.Reader, name string)
 		ErrRefused, name, report.DiscardTopicCommand(outboxName, "TOPIC", report.SuggestedSavePath))
 }
 
-func applyDiscardOutbox(ctx context.Context, store Store, c *Change) (bool, error) {
+func applyDiscardOutbox(ctx context.Context, _ Store, c *Change) (bool, error) {
 	msg := c.OutboxMessage
 
-	// Once the message's shard is found, it doesn't matter if another one is down.
-	databases, err := databasesOf(ctx, store, backend.AllShards)
-	i := slices.IndexFunc(databases, func(db stores.Database) bool { return db.Shard == msg.DB.Shard })
-	if i < 0 {
-		return false, err
-	}
-
-	existed, err := databases[i].Outboxes.Discard(ctx, msg.Table, msg.Number, msg.Stamp)
+	existed, err := c.outboxDB.Outboxes.Discard(ctx, msg.Table, msg.Number, msg.Stamp)
 	if err != nil || !existed {
 		return false, err
 	}
 
-	saveAuditRecordIn(ctx, databases[i], outboxSubject(msg))
+	saveAuditRecordIn(ctx, c.outboxDB, outboxSubject(msg))
 	return true, nil
 }
 

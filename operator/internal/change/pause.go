@@ -32,7 +32,7 @@ var pauseAction = Action{
 	successText: "The pause is stored. Instances that use WithPause will stop the handler within a few seconds.",
 	auditPhrase: "paused processing",
 	ArgsHelp:    "a subscriber ID",
-	Undo: &undoHint{
+	Undo: &UndoHint{
 		Notice:  "The pause is stored, but it only affects a handler with exactly this subscriber ID.",
 		Command: ResumeName,
 		Button:  "Resume",

@@ -42,7 +42,7 @@ var skipAction = Action{
 	successText: "The event is skipped. Future deliveries will be acked without running the handler.",
 	auditPhrase: "skipped the event",
 	ArgsHelp:    "a subscriber ID and a full event ID",
-	Undo: &undoHint{
+	Undo: &UndoHint{
 		Notice: "The skip was saved, but it only takes effect if both the subscriber ID " +
 			"and the event ID match exactly.",
 		Command: ForgetName,
