@@ -140,21 +140,16 @@ func OtherSchemas(ctx context.Context, dialect tables.Dialect, db *sql.DB, schem
 // querySchemasExcept returns the names that query selects, skipping the excluded one and any that
 // can't be scanned.
 func querySchemasExcept(ctx context.Context, db *sql.DB, query, excluded string) ([]string, error) {
-	rows, err := db.QueryContext(ctx, query)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = rows.Close() }()
-
 	var names []string
-	for rows.Next() {
+	collect := func(rows *sql.Rows) error {
 		var name string
-		if err := rows.Scan(&name); err != nil {
-			continue
-		}
-		if name != excluded {
+		isScanned := rows.Scan(&name) == nil
+		if isScanned && name != excluded {
 			names = append(names, name)
 		}
+		return nil
 	}
-	return names, rows.Err()
+
+	err := tables.QueryEach(ctx, db, collect, query)
+	return names, err
 }
