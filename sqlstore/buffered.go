@@ -2,6 +2,7 @@ package sqlstore
 
 import (
 	"cmp"
+	"database/sql"
 	"database/sql/driver"
 	"errors"
 	"io"
@@ -18,6 +19,12 @@ type bufferedRows struct {
 
 	// err is the error that followed the last row. It's cleared once the handler has received it.
 	err error
+
+	// source is the connection that the rows were read from.
+	source *sql.Conn
+
+	// current is the row that's being scanned. Before Go 1.27, database/sql keeps it instead.
+	current []driver.Value //nolint:unused // Only Go 1.27 and later use it.
 }
 
 var _ proxyRows = (*bufferedRows)(nil)
@@ -33,10 +40,10 @@ type resultSet struct {
 }
 
 // bufferRows reads rows to the end and closes them.
-func bufferRows(rows *streamedRows) *bufferedRows {
+func bufferRows(source *sql.Conn, rows *streamedRows) *bufferedRows {
 	sets, readErr := readResultSets(rows)
 	closeErr := rows.Close()
-	return &bufferedRows{resultSet: sets[0], laterSets: sets[1:], err: cmp.Or(readErr, closeErr)}
+	return &bufferedRows{resultSet: sets[0], laterSets: sets[1:], err: cmp.Or(readErr, closeErr), source: source}
 }
 
 // readResultSets reads up to the end of rows or the first error. It always returns at least one

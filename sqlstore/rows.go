@@ -21,6 +21,9 @@ type streamedRows struct {
 	columns
 
 	inner *sql.Rows
+
+	// current is the row that's being scanned. Before Go 1.27, database/sql keeps it instead.
+	current []driver.Value //nolint:unused // Only Go 1.27 and later use it.
 }
 
 var _ proxyRows = (*streamedRows)(nil)

@@ -100,7 +100,7 @@ func (s *statement) queryBuffered(ctx context.Context, args []any) (driver.Rows,
 			return false, err
 		}
 
-		rows = bufferRows(streamed)
+		rows = bufferRows(s.conn.eventTx.conn.Conn, streamed)
 		return len(rows.remaining) == 0, rows.err
 	})
 

@@ -62,6 +62,10 @@ var (
 	methodQuery     = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("Query") }}
 	methodQueue     = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("Queue") }}
 	methodSendBatch = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("SendBatch") }}
+
+	methodTypeForName  = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("TypeForName") }}
+	methodTypeForValue = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("TypeForValue") }}
+	methodTypeMap      = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("TypeMap") }}
 )
 
 // lookup returns v's method as a function that takes the receiver as its first argument. It returns
