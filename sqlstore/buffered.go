@@ -24,7 +24,7 @@ type bufferedRows struct {
 	source *sql.Conn
 
 	// current is the row that's being scanned. Before Go 1.27, database/sql keeps it instead.
-	current []driver.Value //nolint:unused // Only Go 1.27 and later use it.
+	current []driver.Value
 }
 
 var _ proxyRows = (*bufferedRows)(nil)

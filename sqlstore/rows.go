@@ -23,7 +23,7 @@ type streamedRows struct {
 	inner *sql.Rows
 
 	// current is the row that's being scanned. Before Go 1.27, database/sql keeps it instead.
-	current []driver.Value //nolint:unused // Only Go 1.27 and later use it.
+	current []driver.Value
 }
 
 var _ proxyRows = (*streamedRows)(nil)

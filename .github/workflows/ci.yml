@@ -34,7 +34,7 @@ jobs:
       matrix:
         include:
           - name: test
-            image: golang:bookworm
+            image: golang:1.26-bookworm
             command: .ci/run --no-parts
           - name: oldest-go
             image: golang:1.25-bookworm
