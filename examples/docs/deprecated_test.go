@@ -90,7 +90,7 @@ func goFiles(t *testing.T) map[string]string {
 func pagesAndExamples(t *testing.T, files map[string]string) map[string]string {
 	t.Helper()
 	lessons := pages(t)
-	delete(lessons, "docs/upgrading.md")
+	delete(lessons, "CHANGELOG.md")
 	delete(lessons, "docs/upgrading-older.md")
 	for file, text := range files {
 		isProgram := strings.HasPrefix(file, "examples/") && !strings.HasSuffix(file, "_test.go")
