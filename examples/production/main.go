@@ -1,6 +1,6 @@
 // Command production is a complete service on Kafka and PostgreSQL. It creates one shipping label
-// for each order and announces the label through the outbox. The production checklist in
-// docs/guides/production.md explains each step.
+// for each order and announces the label through the outbox. docs/guides/production.md explains
+// each step, and ends with a checklist to go through before you deploy.
 //
 // Set DATABASE_URL and KAFKA_BROKERS, and create the topics "orders" and "labels".
 package main
