@@ -21,7 +21,7 @@ const (
 	shippingLabels    = "select concat(string_agg(event_id, ' ' order by event_id)) from shipping_label"
 )
 
-func TestChecklistQuotesTheProductionExample(t *testing.T) {
+func TestPageQuotesTheProductionExample(t *testing.T) {
 	t.Parallel()
 	oneLine := func(code string) string { return strings.Join(strings.Fields(code), " ") }
 	// The example lets Open create the tables, and the checklist shows the alternative.

@@ -63,7 +63,7 @@ func TestProductionWithASecondHandler(t *testing.T) {
 	process.stop()
 }
 
-// inProduction returns a service that has followed the installation guide and the production checklist.
+// inProduction returns a service that has followed the installation guide and then taken the production example's setup.
 func inProduction(t *testing.T) *service {
 	t.Helper()
 	r := newShipping(t)

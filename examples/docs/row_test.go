@@ -15,9 +15,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 
-// TestGuidesInARow grows two services with the code of one page after the other. After each page, all earlier promises must still hold.
+// TestGuidesInARow grows a new service and two existing ones with the code of one page after the
+// other. After each page, all earlier promises must still hold.
 func TestGuidesInARow(t *testing.T) {
 	t.Parallel()
+	t.Run("New", growNew)
 	t.Run("Shipping", growShipping)
 	t.Run("Defaults", growDefaults)
 }
@@ -57,13 +59,24 @@ type reader struct {
 	// want has the effects of all events so far, and orders has the orders of those events.
 	want   map[string]int
 	orders []string
+	// payload returns the payload of a good event.
+	payload func(order string) string
 
 	isProtected, isInProduction, isParallel bool
 }
 
 func newReader(t *testing.T, folder string) *reader {
 	t.Helper()
-	return &reader{service: newServiceFrom(t, "testdata/"+folder+"/main.go"), want: make(map[string]int)}
+	return newReaderFrom(t, "testdata/"+folder+"/main.go")
+}
+
+func newReaderFrom(t *testing.T, file string) *reader {
+	t.Helper()
+	return &reader{
+		service: newServiceFrom(t, file),
+		want:    make(map[string]int),
+		payload: func(order string) string { return order },
+	}
 }
 
 func newShipping(t *testing.T) *reader {
@@ -93,15 +106,19 @@ func (r *reader) install() {
 }
 
 func (r *reader) goToProduction() {
-	r.migrate()
-	r.replace("store, err := ", r.block("production.md", "postgres.New"))
-	r.code = strings.Replace(r.code, "outbox.OpenPublisher", "outbox.NewPublisher", 1)
+	r.useMigrations()
 	r.insert(beforeNew, r.block("production.md", "metrics.New"))
 	r.options += r.block("production.md", "m.Observe")
 	r.replace(`router.AddConsumerHandler("create-label"`, r.block("production.md", "parking."))
 	r.code = strings.Replace(r.code, ", idempotency.WithRetries(0)", "", 1)
 	r.insert(beforeRun, r.block("production.md", "http.NewServeMux"))
 	r.isInProduction = true
+}
+
+func (r *reader) useMigrations() {
+	r.migrate()
+	r.replace("store, err := ", r.block("production.md", "postgres.New"))
+	r.code = strings.Replace(r.code, "outbox.OpenPublisher", "outbox.NewPublisher", 1)
 }
 
 func (r *reader) addOutbox() {
@@ -186,12 +203,15 @@ func (r *reader) takeOff() {
 // check starts the service, and sends a bad event, two orders and their duplicates. It also repeats the orders of all earlier runs.
 func (r *reader) check(program program, run string) {
 	process := program.start(r.env)
+	if r.isInProduction {
+		r.awaitAnswer("/health", `^200`) // The library's tables exist from here on.
+	}
 	bad, first, second := "broken-"+run, "O-first-"+run, "O-second-"+run
 	var metadata []string
 	if r.isProtected {
 		metadata = []string{"fail_once", "yes"}
 		for _, order := range r.orders {
-			r.send("orders", order)
+			r.sendOrder(order)
 		}
 	}
 	r.send("orders", bad)
@@ -204,7 +224,7 @@ func (r *reader) check(program program, run string) {
 		metadata = append(metadata, "wait_for", second)
 	}
 	for _, order := range []string{first, first, second, second} {
-		r.send("orders", order, metadata...)
+		r.sendOrder(order, metadata...)
 		r.send("prices", order)
 		if r.promised["view"] > 0 {
 			r.send("views", order, "page", order)
@@ -220,6 +240,10 @@ func (r *reader) check(program program, run string) {
 		r.awaitAnswer("/health", `^200`)
 	}
 	r.requireQuiet(process.stop())
+}
+
+func (r *reader) sendOrder(order string, metadata ...string) {
+	r.publish("orders", order, "orders/"+order, r.payload(order), metadata...)
 }
 
 // requireQuiet checks that the library has logged only the failures that the test caused, or a slow machine.
