@@ -66,7 +66,7 @@
 //   - SettingsOf in core/compat depends on subscribers' configuration fields, including the
 //     function that names queues. It warns at startup about settings that lose events. If a field
 //     is renamed, the warning for that setting disappears. See TestSettingsThatLoseEvents.
-//   - KafkaKeyType in core/inbound depends on the keys stored in a context. It finds
+//   - KafkaKeyType in core/inbound depends on the private fields of package context. It finds
 //     watermill-kafka's private context keys, so that a parked event keeps its record key and
 //     position. See TestParkingTakesKeysAndContextFromTheSubscriber.
 //   - Watch in database/drivers depends on the sockets inside the MySQL driver and bun's pgdriver.
