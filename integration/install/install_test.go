@@ -60,9 +60,13 @@ func TestInstall(t *testing.T) {
 		p := user.NewProgram(t)
 		p.Import(t, packages...)
 		p.Shell(t, replaceBy(t, unpack(t, user)))
-		variables := strings.Replace(block(t, guide, "export GOPRIVATE"), "https://git.example.com/idempotency.git", serve(t, user.Repository), 1)
+		// If the repository has a release, @latest selects that instead of the checkout. TestRelease covers it.
+		install := strings.NewReplacer(
+			"go get "+library+"@latest", "go get "+strings.Join(packages, "@main ")+"@main",
+			"@latest", "@main",
+		).Replace(block(t, guide, "go get"))
 
-		p.Shell(t, block(t, guide, "for module")+variables+block(t, guide, "go get")+`go build; "$GOBIN/idempotency" help`)
+		p.Shell(t, block(t, guide, "for module")+host(t, user.Clone(t))+install+`go build; "$GOBIN/idempotency" help`)
 
 		for module := range strings.Lines(p.Go(t, append([]string{"list", "-f", "{{.Module}}"}, packages...)...)) {
 			require.Regexp(t, user.Commit[:12]+"\n$", module)
@@ -146,6 +150,20 @@ func unpack(t *testing.T, user installtest.User) string {
 	installtest.Run(t, parent, nil, "git", "--git-dir="+user.Repository, "archive", "--prefix=idempotency/", "--output=library.tar", user.Commit)
 	installtest.Run(t, parent, nil, "tar", "-xf", "library.tar")
 	return filepath.Join(parent, "idempotency")
+}
+
+// host pushes a clone to a new Git server as the guide says. It returns the guide's commands that
+// point the go command at that server.
+func host(t *testing.T, clone installtest.Program) string {
+	t.Helper()
+	const placeholder = "https://git.example.com/idempotency.git"
+	repository := t.TempDir()
+	installtest.Run(t, repository, nil, "git", "init", "--quiet", "--bare", "--initial-branch=main")
+	push := block(t, guide, "git push")
+	require.Contains(t, push, placeholder)
+	clone.Shell(t, strings.Replace(push, placeholder, repository, 1))
+
+	return strings.Replace(block(t, guide, "export GOPRIVATE"), placeholder, serve(t, repository), 1)
 }
 
 func serve(t *testing.T, repository string) (url string) {

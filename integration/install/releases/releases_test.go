@@ -89,7 +89,9 @@ func TestReleases(t *testing.T) {
 			build := func(commit string) {
 				p.Get(t, commit, library, library+"/metrics")
 				p.Go(t, "get", ".")
-				require.Contains(t, p.Go(t, "list", "-m", library), commit[:12], "the go command has chosen another version")
+				// A tagged commit's version doesn't contain its hash, so ask the go command for the version.
+				want := p.Go(t, "list", "-m", library+"@"+commit)
+				require.Equal(t, want, p.Go(t, "list", "-m", library), "the go command has chosen another version")
 				p.Go(t, "build", "-o", commit)
 			}
 			build(user.Commit)

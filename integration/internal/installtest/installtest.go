@@ -74,6 +74,14 @@ func (u User) NewProgram(t *testing.T) Program {
 	return p
 }
 
+// Clone returns a maintainer's clone of the repository.
+func (u User) Clone(t *testing.T) Program {
+	t.Helper()
+	p := Program{u.env, t.TempDir()}
+	Run(t, p.Dir, nil, "git", "clone", "--quiet", "--config=user.name=maintainer", "--config=user.email=test", u.Repository, ".")
+	return p
+}
+
 // Get requires packages at a commit.
 func (p Program) Get(t *testing.T, commit string, packages ...string) {
 	t.Helper()
@@ -115,17 +123,26 @@ func (p Program) Go(t *testing.T, args ...string) string {
 	return Run(t, p.Dir, p.env, "go", args...)
 }
 
+// Command prepares a command that runs in the module.
+func (p Program) Command(t *testing.T, name string, args ...string) *exec.Cmd {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), name, args...)
+	cmd.Dir, cmd.Env = p.Dir, append(os.Environ(), p.env...)
+	return cmd
+}
+
 // Shell runs commands in the module, as a user who has not configured git or the go command for the library.
-// It fails the test if they save a setting of either.
-func (p Program) Shell(t *testing.T, script string) {
+// It returns what they print, and fails the test if they save a setting of either.
+func (p Program) Shell(t *testing.T, script string) string {
 	t.Helper()
 	gitSettings, goSettings := filepath.Join(t.TempDir(), "gitconfig"), filepath.Join(t.TempDir(), "env")
 	unconfigured := []string{"GOPRIVATE=", "GOWORK=", "GIT_CONFIG_COUNT=0", "GIT_CONFIG_GLOBAL=" + gitSettings, "GOENV=" + goSettings}
 	// The machine may reach the checksums only through its saved setting.
 	checksums := "GOSUMDB=" + strings.TrimSpace(p.Go(t, "env", "GOSUMDB"))
-	Run(t, p.Dir, slices.Concat(p.env, unconfigured, []string{checksums}), "sh", "-ec", script)
+	output := Run(t, p.Dir, slices.Concat(p.env, unconfigured, []string{checksums}), "sh", "-ec", script)
 	require.NoFileExists(t, gitSettings)
 	require.NoFileExists(t, goSettings)
+	return output
 }
 
 // Run returns what a command prints.
