@@ -157,10 +157,12 @@ func TestGoVersions(t *testing.T) {
 	read := func(name string) string { return readFile(t, filepath.Join(root, name)) }
 	directive := regexp.MustCompile(`(?m)^go (\d+\.\d+)`)
 	library, clone := directive.FindStringSubmatch(read("go.mod"))[1], directive.FindStringSubmatch(read("go.work"))[1]
+	newest := regexp.MustCompile(`NEWEST_GO := go(\d+\.\d+)`).FindStringSubmatch(read("Makefile"))[1]
 
 	require.Contains(t, read("README.md"), "The library needs Go "+library)
 	require.Contains(t, read(".github/workflows/ci.yml"), "golang:"+library)
-	require.Contains(t, read("README.md"), "Go "+clone+" and `make`")
+	require.Contains(t, read("README.md"), "Go "+clone+" or "+newest+" and `make`")
+	require.Contains(t, read("docs/versions.md"), "| Go | "+clone+", plus "+newest)
 	require.Contains(t, read("CONTRIBUTING.md"), "You need Go "+clone)
 }
 
