@@ -103,7 +103,7 @@ func TestReleaseChangesNothingUnlessItSucceeds(t *testing.T) {
 		"UntrackedFile":  {"touch notes.txt", "v0.1.0", "?? notes.txt"},
 		"ShallowClone":   {"git fetch -q --depth=1", "v0.1.0", "git fetch --unshallow"},
 		"ExistingTag":    {"git tag otel/v0.1.0", "v0.1.0", "otel/v0.1.0 already exists"},
-		"EarlierVersion": {"git tag v0.10.0", "v0.9.0", "The last release is v0.10.0"},
+		"EarlierVersion": {"git config column.ui always; git tag v0.1.1; git tag v0.10.0", "v0.9.0", "The last release is v0.10.0"},
 		"NoChangelog":    {"", "v0.2.0", "no heading '## v0.2.0 (unreleased)'"},
 		"BrokenModule": {
 			shorten + "echo 'var _ = missing' >>otel/doc.go; git commit -qam break",
