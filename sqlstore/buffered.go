@@ -2,7 +2,6 @@ package sqlstore
 
 import (
 	"cmp"
-	"database/sql"
 	"database/sql/driver"
 	"errors"
 	"io"
@@ -19,12 +18,6 @@ type bufferedRows struct {
 
 	// err is the error that followed the last row. It's cleared once the handler has received it.
 	err error
-
-	// source is the connection that the rows were read from.
-	source *sql.Conn
-
-	// current is the row that's being scanned. Before Go 1.27, database/sql keeps it instead.
-	current []driver.Value
 }
 
 var _ proxyRows = (*bufferedRows)(nil)
@@ -40,10 +33,10 @@ type resultSet struct {
 }
 
 // bufferRows reads rows to the end and closes them.
-func bufferRows(source *sql.Conn, rows *streamedRows) *bufferedRows {
+func bufferRows(rows *streamedRows) *bufferedRows {
 	sets, readErr := readResultSets(rows)
 	closeErr := rows.Close()
-	return &bufferedRows{resultSet: sets[0], laterSets: sets[1:], err: cmp.Or(readErr, closeErr), source: source}
+	return &bufferedRows{resultSet: sets[0], laterSets: sets[1:], err: cmp.Or(readErr, closeErr)}
 }
 
 // readResultSets reads up to the end of rows or the first error. It always returns at least one

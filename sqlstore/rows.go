@@ -21,9 +21,6 @@ type streamedRows struct {
 	columns
 
 	inner *sql.Rows
-
-	// current is the row that's being scanned. Before Go 1.27, database/sql keeps it instead.
-	current []driver.Value
 }
 
 var _ proxyRows = (*streamedRows)(nil)

@@ -3,13 +3,15 @@
 package sqlstore_test
 
 import (
+	"bytes"
 	"context"
 	"database/sql"
+	"encoding/json"
 	"errors"
 	"net"
 	"net/netip"
 	"reflect"
-	"strings"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -21,6 +23,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
@@ -66,6 +69,7 @@ var scansThatWork = []scanCase{
 	into[[16]byte]("'0195559c-7d40-7000-8000-000000000001'::uuid"),
 	into[uuid.UUID]("'0195559c-7d40-7000-8000-000000000001'::uuid"),
 	into[pgtype.PreallocBytes]("'\\x00ff'::bytea"),
+	into[pgxBytes]("'ab'::bytea"),
 	into[pgxText]("''::text"),
 	into[pgxText]("null::text"),
 	into[pgxNumber]("7::int4"),
@@ -83,13 +87,20 @@ var scansThatFail = []scanCase{
 	into[time.Time]("'infinity'::timestamptz"),
 	into[time.Duration]("'1 hour'::interval"),
 	into[net.IP]("'10.0.0.1'::inet"),
+	into[pgtype.Text]("7"),
 }
 
-// pgxText and pgxNumber implement pgx's interfaces instead of [sql.Scanner].
+// These types implement pgx's interfaces instead of [sql.Scanner].
 type (
+	pgxBytes  []byte
 	pgxText   struct{ scanned pgtype.Text }
 	pgxNumber struct{ scanned pgtype.Int8 }
 )
+
+func (p *pgxBytes) ScanBytes(value []byte) error {
+	*p = append(*p, bytes.ToUpper(value)...)
+	return nil
+}
 
 func (p *pgxText) ScanText(value pgtype.Text) error {
 	p.scanned = value
@@ -167,7 +178,7 @@ func TestScanMatchesThePool(t *testing.T) {
 
 			everywhere(t, b, func(ctx context.Context, place string, db querier) {
 				for _, c := range scansThatWork {
-					want, poolError := c.scan(t.Context(), t, b.Pool)
+					want, poolError := c.scan(ctx, t, b.Pool)
 					require.Empty(t, poolError, "%v on the pool", c)
 
 					got, gotError := c.scan(ctx, t, db)
@@ -176,7 +187,7 @@ func TestScanMatchesThePool(t *testing.T) {
 				}
 
 				for _, c := range scansThatFail {
-					_, poolError := c.scan(t.Context(), t, b.Pool)
+					_, poolError := c.scan(ctx, t, b.Pool)
 					require.NotEmpty(t, poolError, "%v on the pool", c)
 
 					_, gotError := c.scan(ctx, t, db)
@@ -187,30 +198,66 @@ func TestScanMatchesThePool(t *testing.T) {
 	}
 }
 
+// openWithTypes creates an enum and a composite type, and registers them on every connection.
+func openWithTypes(t *testing.T) (b sqltest.Backend, schema string) {
+	t.Helper()
+	schema = pgtest.Schema(t)
+	_, err := pgtest.Pool(t, 1).Exec(t.Context(), "create type "+schema+".size as enum ('s', 'm', 'l');"+
+		"create type "+schema+".parcel as (city text, boxes int4)")
+	require.NoError(t, err)
+
+	register := func(ctx context.Context, conn *pgx.Conn) error {
+		types, err := conn.LoadTypes(ctx, []string{schema + "._size", schema + ".parcel"})
+		conn.TypeMap().RegisterTypes(types)
+		return err
+	}
+	open := opener(func(_ *testing.T, config *pgxpool.Config) *sql.DB {
+		return stdlib.OpenDB(*config.ConnConfig, stdlib.OptionAfterConnect(register))
+	})
+	return open.store(t, pgtest.Config(t, 2)), schema
+}
+
 func TestScanUsesRegisteredTypes(t *testing.T) {
 	t.Parallel()
-	open := opener(func(_ *testing.T, config *pgxpool.Config) *sql.DB {
-		return stdlib.OpenDB(*config.ConnConfig, stdlib.OptionAfterConnect(func(ctx context.Context, conn *pgx.Conn) error {
-			rowType, err := conn.LoadType(ctx, "pg_timezone_abbrevs")
-			if err != nil {
-				return err
-			}
-			conn.TypeMap().RegisterType(rowType)
-			return nil
-		}))
-	})
-	b := open.store(t, pgtest.Config(t, 2))
+	b, schema := openWithTypes(t)
+	type parcel struct {
+		City  string
+		Boxes int
+	}
 
 	everywhere(t, b, func(ctx context.Context, place string, db querier) {
-		var zone struct {
-			Name   string
-			Offset time.Duration
-			IsDST  bool
-		}
-		require.NoError(t, db.QueryRowContext(ctx, "select row('CET', '1 hour', false)::pg_timezone_abbrevs").Scan(&zone), place)
-		require.Equal(t, "CET", zone.Name, place)
-		require.Equal(t, time.Hour, zone.Offset, place)
+		var whole, byField parcel
+		row := db.QueryRowContext(ctx, "select p, p from (select row('Lyon', 2)::"+schema+".parcel as p) parcels")
+
+		require.NoError(t, row.Scan(&whole, pgtype.CompositeFields{&byField.City, &byField.Boxes}), place)
+		require.Equal(t, parcel{"Lyon", 2}, whole, place)
+		require.Equal(t, whole, byField, place)
 	})
+}
+
+// A handler's goroutines share one connection, and with it the cache in pgx's codec for an enum.
+func TestScanInSeveralGoroutines(t *testing.T) {
+	t.Parallel()
+	b, schema := openWithTypes(t)
+	sizes := make([][]string, 8)
+	errs := make([]error, len(sizes))
+
+	require.NoError(t, deliver(t, b, func(ctx context.Context, _ *sql.Tx) error {
+		// Run every query first, so that only the scans overlap.
+		rows := make([]*sql.Row, len(sizes))
+		for i := range rows {
+			rows[i] = b.DB().QueryRowContext(ctx, "select enum_range(null::"+schema+".size)")
+		}
+
+		var group sync.WaitGroup
+		for i, row := range rows {
+			group.Go(func() { errs[i] = row.Scan(&sizes[i]) })
+		}
+		group.Wait()
+		return errors.Join(errs...)
+	}))
+
+	require.Equal(t, slices.Repeat([][]string{{"s", "m", "l"}}, len(sizes)), sizes)
 }
 
 // failingScanner is a slice, like the destinations that pgx would scan itself.
@@ -234,18 +281,26 @@ func TestScanCallsAFailingScannerOnce(t *testing.T) {
 	})
 }
 
-// Since pgx 5.14, the pool accepts any destination in an SQLScanner, and not only registered types.
-func TestScanThroughSQLScannerOutsideAHandler(t *testing.T) {
+// The pool's result depends on the version, since pgx 5.14 is the first to accept any destination
+// in an SQLScanner.
+func TestScanThroughSQLScanner(t *testing.T) {
 	t.Parallel()
 	b := opener(openPGX).store(t, pgtest.Config(t, 2))
 	const query = `select '{"City": "Lyon"}'::jsonb`
-
-	var want, got address
+	var want address
 	wantErr := b.Pool.QueryRowContext(t.Context(), query).Scan(pgtype.NewMap().SQLScanner(&want))
-	gotErr := b.DB().QueryRowContext(t.Context(), query).Scan(pgtype.NewMap().SQLScanner(&got))
 
-	require.Equal(t, wantErr, gotErr)
-	require.Equal(t, want, got)
+	everywhere(t, b, func(ctx context.Context, place string, db querier) {
+		var got address
+		err := db.QueryRowContext(ctx, query).Scan(pgtype.NewMap().SQLScanner(&got))
+
+		if isInHandler(ctx) {
+			require.ErrorContains(t, err, "scan JSON into a []byte", place)
+			return
+		}
+		require.Equal(t, wantErr, err, place)
+		require.Equal(t, want, got, place)
+	})
 }
 
 func TestScanBehindAWrapperThatHidesPgx(t *testing.T) {
@@ -255,40 +310,35 @@ func TestScanBehindAWrapperThatHidesPgx(t *testing.T) {
 		return sql.OpenDB(rewritetest.Intercept(stdlib.GetConnector(*config.ConnConfig), unchanged))
 	})
 	b := open.store(t, pgtest.Config(t, 2))
-	const query = "select array['fragile']"
+	const query = `select array['fragile'], int4range(1, 5), '{"City": "Lyon"}'::jsonb`
 
 	everywhere(t, b, func(ctx context.Context, place string, db querier) {
-		var tags []string
-		err := db.QueryRowContext(ctx, query).Scan(&tags)
-		if !strings.HasSuffix(place, "outside a handler") {
+		var (
+			tags  []string
+			boxes pgtype.Range[pgtype.Int4]
+			to    address
+		)
+		err := db.QueryRowContext(ctx, query).Scan(&tags, &boxes, &to)
+
+		// Follow the error's advice.
+		if isInHandler(ctx) {
 			require.ErrorContains(t, err, "pgtype.Map.SQLScanner", place)
-			err = db.QueryRowContext(ctx, query).Scan(pgtype.NewMap().SQLScanner(&tags))
+			var document []byte
+			types := pgtype.NewMap()
+			require.NoError(t, db.QueryRowContext(ctx, query).Scan(types.SQLScanner(&tags), types.SQLScanner(&boxes), &document), place)
+			err = json.Unmarshal(document, &to)
 		}
 
 		require.NoError(t, err, place)
 		require.Equal(t, []string{"fragile"}, tags, place)
+		require.EqualValues(t, 5, boxes.Upper.Int32, place)
+		require.Equal(t, address{City: "Lyon"}, to, place)
 	})
 }
 
-// A handler's goroutines share one connection, and with it pgx's type map.
-func TestScanBesideOtherStatements(t *testing.T) {
-	t.Parallel()
-	b := opener(openPGX).store(t, pgtest.Config(t, 2))
-	numbers := make([][]int32, 8)
-	errs := make([]error, len(numbers))
-
-	require.NoError(t, deliver(t, b, func(ctx context.Context, _ *sql.Tx) error {
-		var group sync.WaitGroup
-		for i := range numbers {
-			group.Go(func() {
-				errs[i] = b.DB().QueryRowContext(ctx, "select array[$1::int4]", i).Scan(&numbers[i])
-			})
-		}
-		group.Wait()
-		return errors.Join(errs...)
-	}))
-
-	require.Equal(t, [][]int32{{0}, {1}, {2}, {3}, {4}, {5}, {6}, {7}}, numbers)
+func isInHandler(ctx context.Context) bool {
+	_, ok := idempotency.KeyFromContext(ctx)
+	return ok
 }
 
 type panickingJSON struct{}
@@ -303,6 +353,7 @@ func TestScanThatPanicsKeepsTheConnection(t *testing.T) {
 	b := opener(openPGX).store(t, pgtest.Config(t, 2))
 
 	require.NoError(t, deliver(t, b, func(ctx context.Context, tx *sql.Tx) error {
+		//nolint:sqlclosecheck,rowserrcheck // After a panic in Scan, database/sql's Close blocks, even on a pool.
 		rows, err := b.DB().QueryContext(ctx, "select '{}'::jsonb")
 		require.NoError(t, err)
 		require.True(t, rows.Next())

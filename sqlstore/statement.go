@@ -89,18 +89,22 @@ func (s *statement) queryStreamed(ctx context.Context, args []any) (driver.Rows,
 	if err != nil {
 		return nil, err
 	}
-	return rows, nil
+	return s.conn.withDriverScans(rows, rows.scanWithDriver), nil
 }
 
 func (s *statement) queryBuffered(ctx context.Context, args []any) (driver.Rows, error) {
-	var rows *bufferedRows
+	var (
+		rows   *bufferedRows
+		source *sql.Conn
+	)
 	err := s.conn.runInEvent(ctx, s.text, args, func(target executor) (isEmpty bool, err error) {
 		streamed, err := s.queryOn(ctx, target, args)
 		if err != nil {
 			return false, err
 		}
 
-		rows = bufferRows(s.conn.eventTx.conn.Conn, streamed)
+		rows = bufferRows(streamed)
+		source = s.conn.eventTx.conn.Conn
 		return len(rows.remaining) == 0, rows.err
 	})
 
@@ -110,7 +114,7 @@ func (s *statement) queryBuffered(ctx context.Context, args []any) (driver.Rows,
 	if err != nil && !isErrorInRows {
 		return nil, err
 	}
-	return rows, nil
+	return s.conn.withDriverScans(rows, rows.scanWithDriver(source)), nil
 }
 
 // Close implements [driver.Stmt].

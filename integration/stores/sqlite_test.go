@@ -53,3 +53,25 @@ func TestKeptConn(t *testing.T) {
 	require.NoError(t, errors.Join(deliver("3"), deliver("4")))
 	require.Len(t, log.With(line), 1)
 }
+
+// scannerFunc is a [sql.Scanner] that ignores the column.
+type scannerFunc func() error
+
+func (f scannerFunc) Scan(any) error { return f() }
+
+// On Go 1.27, database/sql locks the connection during the scan if the rows have a ScanColumn method.
+func TestScannerQueriesItsTransaction(t *testing.T) {
+	t.Parallel()
+	s := dbtest.Modernc.Open(t)
+	var nested int
+	deliver := s.Subscribe(t, func(ctx context.Context, db *sql.DB) error {
+		tx, err := db.BeginTx(ctx, nil)
+		require.NoError(t, err)
+		lookUp := scannerFunc(func() error { return tx.QueryRowContext(ctx, "select 2").Scan(&nested) })
+		return errors.Join(tx.QueryRowContext(ctx, "select 1").Scan(lookUp), tx.Commit())
+	})
+
+	require.NoError(t, deliver("1"))
+
+	require.Equal(t, 2, nested)
+}

@@ -75,6 +75,9 @@
 //   - Interrupt in database/drivers depends on the sockets inside lib/pq and bun's pgdriver. It
 //     interrupts a blocked claim when its context is canceled, which these drivers don't always do.
 //     See TestClaimEndsAlthoughTheCancelRequestIsLost and TestClaimOfBunEndsWithItsContext.
+//   - IsPgxAdapter in database/drivers depends on the type name of pgx's SQLScanner. On Go 1.27, it
+//     lets pgx scan what the adapter can't. If the type were renamed, those scans would return an
+//     error. See TestScanThroughSQLScanner.
 //
 // Everywhere else, the library uses reflect only on types, exported fields and exported methods.
 // That's how sqlstore sends pgx batches without importing pgx, for example. Always pass a constant

@@ -63,9 +63,10 @@ var (
 	methodQueue     = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("Queue") }}
 	methodSendBatch = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("SendBatch") }}
 
-	methodTypeForName  = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("TypeForName") }}
-	methodTypeForValue = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("TypeForValue") }}
-	methodTypeMap      = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("TypeMap") }}
+	methodScanBytes     = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("ScanBytes") }}
+	methodSetDimensions = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("SetDimensions") }}
+	methodTypeForName   = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("TypeForName") }}
+	methodTypeMap       = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("TypeMap") }}
 )
 
 // lookup returns v's method as a function that takes the receiver as its first argument. It returns

@@ -10,12 +10,9 @@ import (
 	"time"
 )
 
-// pgxTypesPackage is the import path of the package that declares pgx's arrays and ranges.
-const pgxTypesPackage = "github.com/jackc/pgx/v5/pgtype"
-
-// ErrNoPgxType is returned by [ScanWithPgx] if it can't reach a pgx connection, or can't find the
-// column's type there.
-var ErrNoPgxType = errors.New("the column's pgx type is unknown")
+// ErrPgxUnavailable means that [ScanWithPgx] couldn't ask pgx to scan a value, and hasn't touched
+// the destination.
+var ErrPgxUnavailable = errors.New("pgx can't be asked to scan this value")
 
 // pgxTypeMap is the subset of *pgtype.Map whose signatures don't mention pgx's types.
 type pgxTypeMap interface {
@@ -23,78 +20,99 @@ type pgxTypeMap interface {
 	Scan(oid uint32, format int16, src []byte, dest any) error
 }
 
-// MayNeedDriver reports whether a driver might be able to scan into dest even though database/sql
-// can't. That's true of slices, arrays, maps, structs and pgx's own types. It's false for the
-// destinations that [sql.Rows.Scan] documents, which pgx leaves to database/sql. In particular, a
-// user's [sql.Scanner] must not be called again after it has failed.
-func MayNeedDriver(dest any) bool {
-	pointer := reflect.ValueOf(dest)
-	if pointer.Kind() != reflect.Pointer || pointer.IsNil() {
+// PgxScansItself reports whether pgx scans into dest without database/sql on Go 1.27 and later. It
+// does for slices, arrays, maps and structs, except those that [sql.Rows.Scan] supports.
+func PgxScansItself(dest any) bool {
+	value := reflect.ValueOf(dest)
+	isNil := dest == nil || value.Kind() == reflect.Pointer && value.IsNil()
+	if isNil {
 		return false
 	}
 
-	// A nullable column is often scanned into a pointer to a pointer.
-	target := pointer.Type().Elem()
-	if target.Kind() == reflect.Pointer {
+	// Stop at a named pointer type, which could point to itself.
+	target := value.Type()
+	for target.Kind() == reflect.Pointer && target.Name() == "" {
 		target = target.Elem()
 	}
 
-	if target.PkgPath() == pgxTypesPackage {
-		return true
-	}
-	if reflect.PointerTo(target).Implements(reflect.TypeFor[sql.Scanner]()) {
-		return false
-	}
-
-	switch target.Kind() {
-	case reflect.Array, reflect.Map:
-		return true
-	case reflect.Slice:
-		return target.Elem().Kind() != reflect.Uint8
+	switch target.Kind() { //nolint:exhaustive // database/sql supports the scalar kinds.
+	case reflect.Map:
+		return !isScanner(target)
+	case reflect.Array:
+		return target.PkgPath() != "uuid" && !isScanner(target)
 	case reflect.Struct:
-		return !target.ConvertibleTo(reflect.TypeFor[time.Time]())
+		return !target.ConvertibleTo(reflect.TypeFor[time.Time]()) && !isScanner(target)
+	case reflect.Slice:
+		isPlainBytes := target.Elem().Kind() == reflect.Uint8 && !hasPgxMethods(target)
+		return !isPlainBytes && !isScanner(target)
 	default:
 		return false
 	}
+}
+
+func isScanner(target reflect.Type) bool {
+	return reflect.PointerTo(target).Implements(reflect.TypeFor[sql.Scanner]())
+}
+
+// hasPgxMethods reports whether a byte slice is a pgtype.BytesScanner or a pgtype.ArraySetter.
+func hasPgxMethods(target reflect.Type) bool {
+	pointer := reflect.Zero(reflect.PointerTo(target))
+	return methodScanBytes.lookup(pointer).IsValid() || methodSetDimensions.lookup(pointer).IsValid()
+}
+
+// IsPgxAdapter reports whether dest comes from pgtype.Map.SQLScanner. Its Scan method handles only
+// the Go types that pgx has registered, but pgx 5.14 unwraps it and accepts any type.
+func IsPgxAdapter(dest any) bool {
+	destType := reflect.TypeOf(dest)
+	return destType != nil && destType.String() == "*pgtype.sqlScannerWrapper"
 }
 
 // ScanWithPgx copies a value that was read from conn earlier into dest, as pgx would have done if
 // the row were still there. It uses conn's own type map, which has the types that the user has
 // registered. typeName is the column's [sql.ColumnType.DatabaseTypeName].
 func ScanWithPgx(conn *sql.Conn, typeName string, value driver.Value, dest any) error {
-	const textFormat = 0
+	// Only pgx's own rows can unwrap the adapter.
+	if IsPgxAdapter(dest) {
+		return ErrPgxUnavailable
+	}
 
 	var (
-		types pgxTypeMap
-		oid   uint32
-		text  []byte
-		err   = ErrNoPgxType
+		err      = ErrPgxUnavailable
+		panicked any
 	)
 
-	// These steps write to the type map's caches, so they need the connection's lock.
+	// The type map and its codecs keep caches, so they need the connection's lock.
 	withDriverConn(conn, func(driverConn any) error {
-		var isPgx, isKnown bool
-		if types, isPgx = callChain(driverConn, methodConn, methodTypeMap).(pgxTypeMap); !isPgx {
-			return nil
-		}
-		if oid, isKnown = oidOf(types, typeName); !isKnown {
-			return nil
-		}
+		// Scanning may call the user's code, such as UnmarshalJSON. If a panic reached database/sql,
+		// it would close the connection, and the panic would look like a database outage.
+		defer func() { panicked = recover() }()
 
-		// pgx builds part of the map on first use. Trigger that now, so that Scan only reads it.
-		receiver := reflect.ValueOf(types)
-		methodTypeForValue.lookup(receiver).Call([]reflect.Value{receiver, reflect.ValueOf("")})
-
-		// With a nil buffer, an empty string would come out as NULL.
-		text, err = types.Encode(oid, textFormat, value, []byte{})
+		if types, isPgx := callChain(driverConn, methodConn, methodTypeMap).(pgxTypeMap); isPgx {
+			err = scanAsText(types, typeName, value, dest)
+		}
 		return nil
 	})
+
+	if panicked != nil {
+		panic(panicked)
+	}
+	return err
+}
+
+// scanAsText turns value back into the text that the server would send, and scans that into dest.
+func scanAsText(types pgxTypeMap, typeName string, value driver.Value, dest any) error {
+	const textFormat = 0
+
+	oid, isKnown := oidOf(types, typeName)
+	if !isKnown {
+		return ErrPgxUnavailable
+	}
+
+	// With a nil buffer, an empty string would come out as NULL.
+	text, err := types.Encode(oid, textFormat, value, []byte{})
 	if err != nil {
 		return err
 	}
-
-	// Scan may call the user's code, such as UnmarshalJSON. If that panicked while we held the lock,
-	// database/sql would close the connection, and the panic would look like a database outage.
 	return types.Scan(oid, textFormat, text, dest)
 }
 
