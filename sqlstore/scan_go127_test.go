@@ -353,11 +353,8 @@ func TestScanThatPanicsKeepsTheConnection(t *testing.T) {
 	b := opener(openPGX).store(t, pgtest.Config(t, 2))
 
 	require.NoError(t, deliver(t, b, func(ctx context.Context, tx *sql.Tx) error {
-		//nolint:sqlclosecheck,rowserrcheck // After a panic in Scan, database/sql's Close blocks, even on a pool.
-		rows, err := b.DB().QueryContext(ctx, "select '{}'::jsonb")
-		require.NoError(t, err)
-		require.True(t, rows.Next())
-		require.PanicsWithValue(t, "out of paper", func() { _ = rows.Scan(new(panickingJSON)) })
+		err := b.DB().QueryRowContext(ctx, "select '{}'::jsonb").Scan(new(panickingJSON))
+		require.ErrorContains(t, err, "panicked: out of paper")
 		return b.Write(ctx, tx, "label")
 	}))
 

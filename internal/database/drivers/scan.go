@@ -4,6 +4,7 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"errors"
+	"fmt"
 	"reflect"
 	"strconv"
 	"strings"
@@ -76,26 +77,22 @@ func ScanWithPgx(conn *sql.Conn, typeName string, value driver.Value, dest any) 
 		return ErrPgxUnavailable
 	}
 
-	var (
-		err      = ErrPgxUnavailable
-		panicked any
-	)
-
 	// The type map and its codecs keep caches, so they need the connection's lock.
+	err := ErrPgxUnavailable
 	withDriverConn(conn, func(driverConn any) error {
 		// Scanning may call the user's code, such as UnmarshalJSON. If a panic reached database/sql,
 		// it would close the connection, and the panic would look like a database outage.
-		defer func() { panicked = recover() }()
+		defer func() {
+			if cause := recover(); cause != nil {
+				err = fmt.Errorf("scanning into %T panicked: %v", dest, cause)
+			}
+		}()
 
 		if types, isPgx := callChain(driverConn, methodConn, methodTypeMap).(pgxTypeMap); isPgx {
 			err = scanAsText(types, typeName, value, dest)
 		}
 		return nil
 	})
-
-	if panicked != nil {
-		panic(panicked)
-	}
 	return err
 }
 
