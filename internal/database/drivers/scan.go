@@ -40,7 +40,8 @@ func PgxScansItself(dest any) bool {
 	case reflect.Map:
 		return !isScanner(target)
 	case reflect.Array:
-		return target.PkgPath() != "uuid" && !isScanner(target)
+		isStandardUUID := target.PkgPath() == "uuid"
+		return !isStandardUUID && !isScanner(target)
 	case reflect.Struct:
 		return !target.ConvertibleTo(reflect.TypeFor[time.Time]()) && !isScanner(target)
 	case reflect.Slice:
