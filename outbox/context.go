@@ -79,14 +79,14 @@ func handlerTx(ctx context.Context) (any, error) {
 	return tx, err
 }
 
-// outsideHandler hides the values of ctx if it belongs to a handler. The outbox may have been given
-// store.DB(), which would otherwise run the outbox's own statements, including COMMIT, in the
-// handler's transaction.
+// outsideHandler returns a context for the outbox's own statements, and hides the values of ctx if it
+// belongs to a handler. The outbox may have been given store.DB(), which would otherwise run those
+// statements in the handler's transaction or refuse them.
 func outsideHandler(ctx context.Context) context.Context {
-	if handlerctx.From(ctx) == nil {
-		return ctx
+	if handlerctx.From(ctx) != nil {
+		ctx = withoutValues{Context: ctx}
 	}
-	return withoutValues{Context: ctx}
+	return handlerctx.WithScope(ctx, handlerctx.Library)
 }
 
 // withoutValues is a context that has its parent's deadline and cancellation, but no values.

@@ -19,9 +19,6 @@ import (
 // connection.
 const ownTxTimeout = 30 * time.Second
 
-var errDelayWithoutContext = errors.New("a handler's delayed message needs the handler's context; " +
-	"pass that context to msg.SetContext, or copy the message with CopyWithContext instead of Copy")
-
 // checkDelay returns when a message is due, or an error if it can't be delayed. It returns the zero
 // time if the outbox shouldn't hold the message back.
 func (o *Outbox) checkDelay(topic string, msg *message.Message) (time.Time, error) {

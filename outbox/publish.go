@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,8 +9,8 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
-	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
@@ -32,20 +33,30 @@ func (o *Outbox) Close() error {
 	return nil
 }
 
-// storeAndReport stores messages and, if ctx belongs to a handler, reports the outcome to the
-// middleware.
+// storeAndReport stores messages. Many handlers only log an error from Publish, so it also tells the
+// middleware about a failure, or their event would commit without its messages.
 func (o *Outbox) storeAndReport(ctx context.Context, findTx txFinder, topic string, messages []*message.Message) error {
 	handler := handlerctx.From(ctx)
 	ctx, hasJoinedEventTx := handlertx.WatchJoining(ctx)
 
-	if err := o.store(ctx, findTx, topic, messages); err != nil {
-		err = wrapStoreError(topic, err)
-		reportStoreError(ctx, handler, hasJoinedEventTx(), err)
-		return err
+	err := o.store(ctx, findTx, topic, messages)
+
+	// A transaction from InTx is part of the event's if it's a savepoint.
+	var separateTx any
+	if handlerctx.HasScope(ctx, handlerctx.UserTx) && !hasJoinedEventTx() {
+		separateTx = ctx.Value(txKey{})
 	}
 
-	// This checks for reused event IDs. It does nothing if handler is nil.
-	handler.NoteOutgoing(o.table, topic, messages)
+	if err != nil {
+		return reportStoreError(ctx, separateTx != nil, topic, messages, wrapStoreError(topic, err))
+	}
+
+	for _, msg := range messages {
+		handler.NoteDone(func() string { return describe(topic, msg) })
+	}
+	if err := handler.NoteStored(o.table, topic, separateTx, messages); err != nil {
+		return wrapStoreError(topic, err)
+	}
 	return nil
 }
 
@@ -72,7 +83,6 @@ func (o *Outbox) store(ctx context.Context, findTx txFinder, topic string, messa
 			return invalidMessageError{err: err}
 		}
 
-		// An invalidMessageError would let a handler that ignores it commit without the message.
 		dueAt, err := o.checkDelay(topic, msg)
 		if err != nil {
 			return err
@@ -128,42 +138,41 @@ func wrapStoreError(topic string, err error) error {
 	return fmt.Errorf("outbox: publish to topic %q: %w", topic, err)
 }
 
-// reportStoreError tells the middleware that messages weren't stored. Many handlers only log an
-// error from Publish, so without this their event would silently commit without its messages.
-//
-// Normally, the attempt is rolled back. Where a retry would be useless or harmful, the middleware
-// logs the error instead. joinedEventTx says whether any statement ran in the event's transaction,
-// as it does if the transaction given to InTx is a savepoint.
-// handler is nil outside a handler, which its methods allow.
-func reportStoreError(ctx context.Context, handler *handlerctx.Context, joinedEventTx bool, err error) {
-	if handler == nil && errors.Is(err, errNoTx) {
+// reportStoreError fails the attempt of the handler, if any, whose messages weren't stored because of
+// err. It returns the error for Publish.
+func reportStoreError(ctx context.Context, isSeparateTx bool, topic string, messages []*message.Message, err error) error {
+	handler := handlerctx.From(ctx)
+	if handler == nil {
 		// The caller may still be a handler, one that forgot to set the message's context.
-		unjoined.NoteMessage(handlerctx.RefusedWithoutContext)
-		return
+		if errors.Is(err, errNoTx) {
+			return cmp.Or(unjoined.AdmitMessage(ctx, err), err)
+		}
+		return err
 	}
 
-	// These errors would recur on every attempt, and existing handlers may rely on committing
-	// despite them.
-	isPermanent := isInvalidMessage(err) || errors.Is(err, idempotency.ErrNoTx)
-
-	// If the handler uses its own transactions, a retry would repeat whatever it has already
-	// committed.
-	isUserTx := handlerctx.HasScope(ctx, handlerctx.UserTx)
-	isSeparateTx := isUserTx && !joinedEventTx
-
-	var reportErr error
-	if isPermanent || isSeparateTx {
-		const advice = "fix the logged error, and make the handler return any error from Publish"
-		reportErr = handlerctx.Report(ctx, logs.RefusedMessage, advice, err)
-	} else {
-		reportErr = handlerctx.MarkRollback(ctx, err)
+	// The handler may retry a transaction of its own, and a rerun would then repeat that transaction.
+	if isSeparateTx {
+		for _, msg := range messages {
+			handler.NoteFailed(describe(topic, msg), err)
+		}
+		return err
 	}
 
-	// Reporting fails once the handler has returned. Publishing that late is a mistake, except in
+	if errors.Is(err, idempotency.ErrNoTx) {
+		err = fault.Incomplete(err)
+	}
+
+	// MarkRollback fails once the handler has returned. Publishing that late is a mistake, except in
 	// the user's own transaction, which may outlive the handler whose context it uses.
-	if reportErr != nil && !isUserTx {
+	if handlerctx.MarkRollback(ctx, err) != nil && !handlerctx.HasScope(ctx, handlerctx.UserTx) {
 		handler.ReportLateUse()
 	}
+	return err
+}
+
+// describe identifies a message across a handler's tries to publish it, which may change its UUID.
+func describe(topic string, msg *message.Message) string {
+	return topic + "\x00" + string(msg.Payload)
 }
 
 // isInvalidMessage reports whether the message itself caused err, by its contents or its size.

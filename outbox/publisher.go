@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -18,6 +19,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
+
+var errNoContext = errors.New("a handler's message needs the handler's context, or it would leave before the commit; " +
+	"pass that context to NewMessageWithContext or your CQRS bus, copy messages with CopyWithContext, " +
+	"or use the broker's publisher to publish before the commit")
 
 // Publisher is a drop-in replacement for your broker's publisher. If a message's context carries a
 // transaction, the message is stored in the outbox and sent after the commit. All other messages go
@@ -136,10 +141,10 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 //     a handler returns and messages published from [idempotency.AfterCommit].
 //   - A dead letter is also sent immediately, unless its context still has a usable transaction.
 //
-// A CQRS bus sets the message's context for you. If you build a message yourself, pass the
-// handler's context to SetContext, or the message will go out before the commit and stay published
-// even if the handler rolls back. To publish before the commit on purpose, use the broker's
-// publisher directly.
+// A CQRS bus sets the message's context for you. If you build a message yourself, use
+// message.NewMessageWithContext. Publish refuses a protected handler's message that lacks the
+// handler's context, although it can't recognize one that comes from another goroutine. To publish
+// before the commit on purpose, use the broker's publisher directly.
 //
 // A stored message needs a nonempty topic and UTF-8 metadata. Its context isn't stored, so put
 // anything the broker's marshaler needs in the metadata.
@@ -147,12 +152,18 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 // With [WithDelays], a message that has a Watermill delay is stored until it's due, even if it
 // would otherwise be sent immediately. Without that option, most brokers ignore the delay.
 //
-// Always return Publish's error from your handler. See the [outbox reference] for errors, size
-// limits and sharding.
+// If a handler's message can't be stored, the attempt fails even if the handler swallows the error.
+// See the [outbox reference] for errors, size limits and sharding.
 //
 // [outbox reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/outbox.md
 func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	transactional, direct := splitByTransaction(messages)
+	for _, msg := range direct {
+		if err := unjoined.AdmitMessage(msg.Context(), errNoContext); err != nil {
+			return wrapStoreError(topic, err)
+		}
+	}
+
 	if len(transactional) == 0 {
 		return p.publishDirectly(topic, direct)
 	}
@@ -267,13 +278,6 @@ func (p *Publisher) sendOrDelay(topic string, messages []*message.Message) error
 	if err != nil {
 		return wrapStoreError(topic, err)
 	}
-
-	// If the caller is a handler, it has probably forgotten to set the messages' context. A delayed
-	// message would then escape both the handler's rollback and the check of its event ID.
-	if len(delayed) > 0 && unjoined.RefuseMessage() {
-		return wrapStoreError(topic, errDelayWithoutContext)
-	}
-	unjoined.NoteMessage(handlerctx.NoMessageContext)
 
 	// The broker goes first, or each retry during a broker outage would store the delayed messages
 	// again.

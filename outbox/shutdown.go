@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -240,7 +241,7 @@ func (p *Publisher) logRemaining(ctx context.Context, result drainResult) {
 
 // withShutdownGrace returns a context that stays alive for shutdownGrace after ctx is canceled.
 func withShutdownGrace(ctx context.Context) (context.Context, context.CancelFunc) {
-	return wait.Outlast(ctx, ctx.Done(), shutdownGrace)
+	return wait.Outlast(ctx, handlerctx.UnwatchedDone(ctx), shutdownGrace)
 }
 
 // withPollGrace returns a context that gives a running poll time to finish after ctx is canceled.

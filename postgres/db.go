@@ -43,10 +43,9 @@ var (
 // locks, so don't run them in parallel. Once the handler has returned, statements that use its
 // context fail with [idempotency.ErrTxEnded].
 //
-// With any other context, DB uses the pool. That's usually a mistake inside a handler, because a
-// retry would repeat the statement, so the middleware logs it once. The same goes for writes from a
-// handler whose own store uses a different pool. To bypass the transaction on purpose, use the real
-// pool or set [idempotency.WithUnprotectedWrites].
+// With any other context, DB uses the pool. Inside a handler, a retry would repeat such a write, so
+// DB refuses it and the attempt fails. It can't recognize one that comes from another goroutine. To
+// bypass the transaction on purpose, use the real pool or set [idempotency.WithUnprotectedWrites].
 //
 // The manual lists the other [differences from a pool] and explains [when errors surface].
 //
@@ -137,7 +136,7 @@ func (db *DB) targetFor(ctx context.Context) target {
 
 	// Any other error means that ctx doesn't belong to a handler, and leaves isOwn false.
 	if !isOwn {
-		return watchPool(db.pool, handlerctx.From(ctx))
+		return watchPool(db.pool)
 	}
 
 	// Owns has already checked the type. Unlike direct, the result leaves

@@ -7,42 +7,36 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
 // When a context doesn't carry an event's transaction, DB falls back to the pool. The wrappers in
-// this file don't change what happens there. They only keep package unjoined informed, so that the
-// middleware can warn about two mistakes that would otherwise go unnoticed:
+// this file let package unjoined stop two mistakes there:
 //
-//   - A handler writes outside the event's transaction, so a retry repeats the write.
-//   - Other middleware keeps its own transaction open around the handler. That transaction commits
-//     after the claim, so a crash in between loses its writes.
+//   - A handler writes outside the event's transaction, so a retry would repeat the write.
+//   - Other middleware keeps its own transaction open around the handler. That transaction would
+//     commit after the claim, so a crash in between would lose its writes.
 
-// watchedQuerier runs statements outside the event's transaction, and reports those that come from
-// a handler.
+// watchedQuerier runs statements outside the event's transaction, unless they're a handler's writes.
 type watchedQuerier struct {
 	// inner is the pool, or a transaction on it.
 	inner querier
 	owner txOwner
 
-	// handler is nil unless the context belongs to another store's handler.
-	handler *handlerctx.Context
+	// begunWith is the context that began the transaction, or nil on the pool.
+	begunWith context.Context //nolint:containedctx // It's only inspected.
 }
 
 func (w watchedQuerier) Exec(ctx context.Context, query string, args ...any) (pgconn.CommandTag, error) {
-	unjoined.NoteStatement(w.handler, w.owner, query)
-	return w.inner.Exec(ctx, query, args...)
+	return w.admit(ctx, query).Exec(ctx, query, args...)
 }
 
 func (w watchedQuerier) Query(ctx context.Context, query string, args ...any) (pgx.Rows, error) {
-	unjoined.NoteStatement(w.handler, w.owner, query)
-	return w.inner.Query(ctx, query, args...)
+	return w.admit(ctx, query).Query(ctx, query, args...)
 }
 
 func (w watchedQuerier) QueryRow(ctx context.Context, query string, args ...any) pgx.Row {
-	unjoined.NoteStatement(w.handler, w.owner, query)
-	return w.inner.QueryRow(ctx, query, args...)
+	return w.admit(ctx, query).QueryRow(ctx, query, args...)
 }
 
 func (w watchedQuerier) CopyFrom(
@@ -51,19 +45,25 @@ func (w watchedQuerier) CopyFrom(
 	columns []string,
 	source pgx.CopyFromSource,
 ) (int64, error) {
-	unjoined.NoteStatement(w.handler, w.owner, "copy")
-	return w.inner.CopyFrom(ctx, table, columns, source)
+	return w.admit(ctx, "copy").CopyFrom(ctx, table, columns, source)
 }
 
 func (w watchedQuerier) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
-	unjoined.NoteStatement(w.handler, w.owner, batchSQL(batch))
-	return w.inner.SendBatch(ctx, batch)
+	return w.admit(ctx, batchSQL(batch)).SendBatch(ctx, batch)
 }
 
-// watch wraps poolTx so that its statements are reported too.
+// admit returns where to run a statement. A refused statement fails there without being sent.
+func (w watchedQuerier) admit(ctx context.Context, query string) querier {
+	if err := unjoined.AdmitStatement(unjoined.ContextOf(ctx, w.begunWith), w.owner, query); err != nil {
+		return endedTx(err)
+	}
+	return w.inner
+}
+
+// watch wraps poolTx so that its statements are checked too.
 func (w watchedQuerier) watch(poolTx pgx.Tx) pgx.Tx {
 	return watchedTx{
-		watchedQuerier: watchedQuerier{inner: poolTx, owner: w.owner, handler: w.handler},
+		watchedQuerier: watchedQuerier{inner: poolTx, owner: w.owner, begunWith: w.begunWith},
 		fallbackTx:     fallbackTx{Tx: poolTx},
 	}
 }
@@ -73,24 +73,23 @@ type watchedPool struct {
 	watchedQuerier
 }
 
-func watchPool(pool *pgxpool.Pool, handler *handlerctx.Context) watchedPool {
-	return watchedPool{watchedQuerier: watchedQuerier{inner: pool, owner: txOwner{pool: pool}, handler: handler}}
+func watchPool(pool *pgxpool.Pool) watchedPool {
+	return watchedPool{watchedQuerier: watchedQuerier{inner: pool, owner: txOwner{pool: pool}}}
 }
 
-// beginTx implements [target]. It wraps the transaction only if there may be something to warn
-// about, so code that has nothing to do with a message gets the pool's own type.
+// beginTx implements [target]. It wraps the transaction only if there may be something to stop, so
+// code that has nothing to do with a message gets the pool's own type.
 func (w watchedPool) beginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error) {
-	isInHandler := unjoined.NoteStatement(w.handler, w.owner, "begin")
-
 	poolTx, err := w.owner.pool.BeginTx(ctx, options)
 	if err != nil {
 		return nil, err
 	}
+	if unjoined.IsInHandler(ctx) {
+		w.begunWith = ctx
+		return w.watch(poolTx), nil
+	}
 	if options.AccessMode == pgx.ReadOnly {
 		return poolTx, nil
-	}
-	if isInHandler {
-		return w.watch(poolTx), nil
 	}
 
 	noteEnd := unjoined.NoteTx(ctx)

@@ -8,11 +8,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
-
-// worstCaseSQL describes the unknown statements of a [conn.Raw] callback to the EventTx. It's never
-// executed, but is analyzed as SQL that may read, write and end the transaction.
-const worstCaseSQL = "call; end"
 
 var errOtherEvent = fmt.Errorf("%w: this sql.Conn belongs to another event; "+
 	"get a new Conn each time the handler runs",
@@ -69,7 +66,7 @@ func (c *conn) QueryContext(ctx context.Context, text string, args []driver.Name
 func (c *conn) BeginTx(ctx context.Context, options driver.TxOptions) (driver.Tx, error) {
 	// This call comes from OpenRaw, and the event's transaction has already begun.
 	if c.source.IsDirect {
-		return refusingTx{}, nil
+		return refusingTx{eventTx: c.eventTx}, nil
 	}
 
 	if err := c.join(ctx); err != nil {
@@ -98,7 +95,7 @@ func (c *conn) Raw(use func(driverConn any) error) error {
 	if c.eventTx == nil {
 		return c.rawOnPool(use)
 	}
-	return c.eventTx.Run(c.connectCtx, c.source, worstCaseSQL, nil, func() (bool, error) {
+	return c.eventTx.Run(c.connectCtx, c.source, sqltext.Unknown, nil, func() (bool, error) {
 		return false, c.eventTx.conn.Raw(use)
 	})
 }

@@ -6,20 +6,20 @@ import (
 	"database/sql/driver"
 	"errors"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
-// When a context doesn't carry an event's transaction, a conn falls back to the real pool. It keeps
-// package unjoined informed, so that the middleware can warn about two mistakes that would
-// otherwise go unnoticed:
+// When a context doesn't carry an event's transaction, a conn falls back to the real pool. It lets
+// package unjoined stop two mistakes there:
 //
-//   - A handler writes outside the event's transaction, so a retry repeats the write.
-//   - Other middleware keeps its own transaction open around the handler. That transaction commits
-//     after the claim, so a crash in between loses its writes.
+//   - A handler writes outside the event's transaction, so a retry would repeat the write.
+//   - Other middleware keeps its own transaction open around the handler. That transaction would
+//     commit after the claim, so a crash in between would lose its writes.
 
 func (c *conn) runOnPool(ctx context.Context, text string, execute executeFunc) error {
-	c.noteUnjoined(ctx, text)
+	if err := unjoined.AdmitStatement(unjoined.ContextOf(ctx, c.connectCtx), txOwner{store: c.store}, text); err != nil {
+		return err
+	}
 
 	if c.poolTx != nil {
 		_, err := execute(c.poolTx)
@@ -32,8 +32,6 @@ func (c *conn) runOnPool(ctx context.Context, text string, execute executeFunc) 
 }
 
 func (c *conn) beginOnPool(ctx context.Context, options sql.TxOptions) (driver.Tx, error) {
-	isInHandler := c.noteUnjoined(ctx, "begin")
-
 	err := c.withPoolConn(ctx, func(poolConn *sql.Conn) (err error) {
 		c.poolTx, err = poolConn.BeginTx(ctx, &options)
 		return err
@@ -43,7 +41,7 @@ func (c *conn) beginOnPool(ctx context.Context, options sql.TxOptions) (driver.T
 	}
 
 	t := pooledTx{inner: c.poolTx, conn: c}
-	if !isInHandler && !options.ReadOnly {
+	if !options.ReadOnly && !unjoined.IsInHandler(ctx) {
 		t.noteEnd = unjoined.NoteTx(ctx)
 	}
 	return t, nil
@@ -67,17 +65,6 @@ func (c *conn) rawOnPool(use func(driverConn any) error) error {
 	}
 	c.poolConn = poolConn
 	return poolConn.Raw(use)
-}
-
-// noteUnjoined reports a statement that's about to run on the pool, and returns whether it comes
-// from a handler.
-func (c *conn) noteUnjoined(ctx context.Context, text string) (isInHandler bool) {
-	handler := handlerctx.From(ctx)
-	if handler == nil {
-		// Statements in a transaction often have no context of their own.
-		handler = handlerctx.From(c.connectCtx) //nolint:contextcheck // This only reads a value.
-	}
-	return unjoined.NoteStatement(handler, txOwner{store: c.store}, text)
 }
 
 // withPoolConn calls use with c's real connection, first taking one from the pool if necessary.

@@ -21,6 +21,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
 // Runner runs the batches of one middleware. Its fields never change.
@@ -31,6 +32,7 @@ type Runner struct {
 	Logger  watermill.LoggerAdapter
 	Outages *progress.Outages
 	Tracer  Tracer
+	Guard   *unjoined.Guard
 
 	// MaxTransactions is how many transactions the store can have open for events at once.
 	MaxTransactions int
@@ -40,11 +42,8 @@ type Runner struct {
 type Tracer interface {
 	handlerctx.Tracer
 
-	// BatchStarting is called before Handle, which is told only about the batch's first event.
+	// BatchStarting is called just before the handler runs.
 	BatchStarting(first event.Info, eventIDs []string)
-
-	// Handle must call run, which runs the handler in tx.
-	Handle(info event.Info, tx any, run func())
 
 	// Ended is called for each event after the transaction has ended.
 	Ended(info event.Info, writes event.Writes, isCommitted bool)

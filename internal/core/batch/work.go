@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
 // work supplies the steps that [transaction.Run] takes between the claim and the commit. Run only
@@ -21,6 +22,7 @@ import (
 type work struct {
 	handler *Handler
 	tracer  Tracer
+	guard   *unjoined.Guard
 
 	// members and events are parallel slices.
 	members []*Member
@@ -47,11 +49,13 @@ func (r *Runner) newWork(ctx context.Context, h *Handler, tx transaction.Tx, mem
 	w := &work{
 		handler: h,
 		tracer:  r.Tracer,
+		guard:   r.Guard,
 		members: members,
 		events:  make([]handlerEvent, len(members)),
 	}
 	rawTx := tx.Raw()
 	eventIDs := eventIDsOf(members)
+	isUnprotected := r.Guard.IsUnprotected(h.name)
 
 	for i, m := range members {
 		e := &w.events[i]
@@ -73,6 +77,8 @@ func (r *Runner) newWork(ctx context.Context, h *Handler, tx transaction.Tx, mem
 			First:    &w.events[0].ctx,
 			BatchIDs: eventIDs,
 			Events:   r.Events,
+
+			IsUnprotected: isUnprotected,
 		}
 		e.msg.SetContext(&e.ctx) //nolint:contextcheck // It keeps its own message's values, but is canceled with ctx.
 	}
@@ -98,7 +104,7 @@ func (w *work) Handle(first *handlerctx.Context) ([]*message.Message, error) {
 
 	var handlerErr error
 	w.tracer.BatchStarting(w.members[0].Info(), first.BatchIDs)
-	w.tracer.Handle(w.members[0].Info(), first.Tx, func() {
+	w.guard.Run(first, func() {
 		handlerErr = probeOf(first).aroundHandler(msgs, func() error {
 			return w.handler.handle(msgs)
 		})
@@ -117,10 +123,6 @@ func (w *work) Prepare([]*message.Message) ([]*message.Message, error) {
 		if _, err := m.Prepare(nil); err != nil {
 			return nil, err
 		}
-	}
-
-	for i := range w.events {
-		w.events[i].ctx.LogMistakes()
 	}
 
 	if w.beforeCommit != nil {
@@ -165,7 +167,6 @@ func (w *work) recordResults(end transaction.End, took event.Durations) {
 
 	for i, m := range w.members {
 		handlerCtx := &w.events[i].ctx
-		end.LogIfCutShort(handlerCtx)
 		w.tracer.Ended(m.Info(), end.Writes, isCommitted)
 
 		switch {

@@ -3,15 +3,50 @@ package compat
 import (
 	"context"
 	"maps"
+	"reflect"
+	"strings"
 
 	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// poisonedHandlerKey is the metadata in which middleware.PoisonQueue records the handler that
-// failed. It repeats middleware.PoisonedHandlerKey, because importing that package would add
-// dependencies. If the two ever differ, dead letters are no longer recognized.
-const poisonedHandlerKey = "handler_poisoned"
+// These are the metadata keys in which middleware.PoisonQueue records the handler that failed, and
+// its error. They repeat that package's constants, because importing it would add dependencies. If
+// they ever differ, dead letters are no longer recognized.
+const (
+	poisonedHandlerKey = "handler_poisoned"
+	poisonReasonKey    = "reason_poisoned"
+)
+
+// PoisonMark tells a mark that middleware.PoisonQueue sets on a message from one that the message
+// already had. A replayed dead letter can fail with the very same error, so the two marks may differ
+// only in where their text is stored.
+type PoisonMark struct {
+	reason string
+}
+
+// PoisonMarkOf returns msg's current mark. It writes to msg's metadata without changing any value.
+func PoisonMarkOf(msg *message.Message) PoisonMark {
+	reason := strings.Clone(PoisonReason(msg))
+	if reason != "" {
+		msg.Metadata.Set(poisonReasonKey, reason)
+	}
+	return PoisonMark{reason: reason}
+}
+
+// IsRenewedIn reports whether msg has been marked as failed in the handler since m was taken.
+func (m PoisonMark) IsRenewedIn(msg *message.Message, handler string) bool {
+	reason := PoisonReason(msg)
+	if reason == "" || !HasFailedIn(msg, handler) {
+		return false
+	}
+	return reflect.ValueOf(reason).UnsafePointer() != reflect.ValueOf(m.reason).UnsafePointer()
+}
+
+// PoisonReason returns the error for which middleware.PoisonQueue has marked msg, if any.
+func PoisonReason(msg *message.Message) string {
+	return msg.Metadata.Get(poisonReasonKey)
+}
 
 // IsDeadLetter reports whether middleware.PoisonQueue has marked msg as failed in the handler that
 // msg's context belongs to.

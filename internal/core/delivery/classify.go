@@ -39,6 +39,12 @@ func (d *delivery) classifyFailure(tx transaction.Tx, err error, isWitnessAlive 
 		session.IsWitnessLost = !d.witnessSurvives(isWitnessAlive)
 	}
 
+	// A database error that the handler swallowed doesn't make its missing work an outage, unless the
+	// attempt couldn't have committed anyway.
+	if fault.IsIncomplete(err) && !session.IsLost && !session.IsCommitUnknown {
+		kind = fault.Handler
+	}
+
 	return failed(d.history.Judge(kind, err, session, time.Now()))
 }
 

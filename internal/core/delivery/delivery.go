@@ -11,6 +11,7 @@ package delivery
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -34,6 +35,10 @@ func (d *delivery) attempt() attemptResult {
 
 	if earlier := d.settleDoubt(); earlier.err != nil {
 		return earlier
+	}
+
+	if err := d.checkMiddleware(); err != nil {
+		return failed(fault.Setup, err)
 	}
 
 	release, err := d.waitUntilRunnable()
@@ -67,7 +72,7 @@ func (d *delivery) runAlone() attemptResult {
 	if err := d.resolveEarlierAttempts(tx); err != nil {
 		return failed(fault.Handler, err)
 	}
-	return d.handleAndCommit(newHandlerCtx(), tx)
+	return d.handleAndCommit(newHandlerCtx(), cancel, tx)
 }
 
 // identify fills in the claim: the topic, subscriber ID, event ID and fingerprint. If a step fails,
@@ -102,6 +107,16 @@ func (d *delivery) identify() error {
 
 	d.claim.Fingerprint, err = d.runner.Events.Fingerprint(d.msg)
 	return err
+}
+
+// checkMiddleware returns an error if other middleware would keep the handler's work from committing
+// as a whole. It has to run before the claim, which may block on an outer transaction's connection or
+// locks.
+func (d *delivery) checkMiddleware() error {
+	if d.innerMiddlewareErr != nil {
+		return d.innerMiddlewareErr
+	}
+	return d.runner.Guard.CheckOuterTx(d.msg.Context(), d.handlerName)
 }
 
 // claimEvent asks the store to begin a transaction and claim the event in it. If the event has
@@ -145,20 +160,24 @@ func (d *delivery) skipDuplicate(existing *event.Record) attemptResult {
 // handler succeeds.
 //
 //nolint:contextcheck // Only the handler gets ctx. Rollback, commit and background work must outlast its timeout.
-func (d *delivery) handleAndCommit(ctx context.Context, tx transaction.Tx) attemptResult {
+func (d *delivery) handleAndCommit(ctx context.Context, cancel context.CancelFunc, tx transaction.Tx) attemptResult {
 	isWitnessAlive, stopWitness := d.startWitness(tx)
 	defer stopWitness()
 
 	d.calls.BeginRun(d.claim.Key)
-	handlerCtx := d.withTransaction(ctx, tx)
+	handlerCtx := d.withTransaction(ctx, cancel, tx)
 	end := transaction.Run(d.Ctx, tx, handlerCtx, d, &d.watch)
+
+	d.applyStandIn(end.Err == nil)
+	if errors.Is(end.Err, fault.ErrInnerMiddleware) {
+		d.innerMiddlewareErr = end.Err
+	}
 
 	// Unlike a retry, a callback isn't expected to repeat the failed attempt's writes.
 	if d.final.hasBegun() {
 		end.Writes = event.NoKnownWrite
 	}
 
-	end.LogIfCutShort(handlerCtx)
 	d.runner.Tracer.Ended(d.Info(), end.Writes, end.Err == nil)
 	d.unknownCommit = end.UnknownCommit
 	if end.IsHalfDone || end.Doubt != nil {

@@ -202,6 +202,7 @@ func (d *delivery) offerCallbacksToRetry(err error) {
 func (d *delivery) resumeFinalFailure() {
 	if callbacks := d.arrival.TakeCallbacks(d.eventID); callbacks != nil {
 		d.final = finalFailure{lastRun: callbacks.Run, cause: callbacks.Cause}
+		d.standIn = callbacks.Run.Msg
 	}
 }
 

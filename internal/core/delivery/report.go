@@ -12,7 +12,7 @@ import (
 )
 
 // Tracer observes the steps of a delivery that don't show in its result. It must not change what
-// happens to a message, so Handle always has to run the handler.
+// happens to a message.
 type Tracer interface {
 	handlerctx.Tracer
 	inbound.SlowHandlers
@@ -26,8 +26,8 @@ type Tracer interface {
 	// AlreadyClaimed is called for a message that's a duplicate or a conflict.
 	AlreadyClaimed(info event.Info, msg *message.Message)
 
-	// Handle must call run, which runs the handler. tx is the database driver's transaction.
-	Handle(info event.Info, tx any, run func())
+	// Starting is called just before the handler runs.
+	Starting(info event.Info)
 
 	// Ended is called after an attempt's transaction has ended.
 	Ended(info event.Info, writes event.Writes, isCommitted bool)

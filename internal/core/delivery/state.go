@@ -31,6 +31,12 @@ type delivery struct {
 	arrival      *inbound.Arrival
 	handlerName  string
 
+	// standIn is the message that the handler gets in place of msg. It's nil until the handler runs.
+	standIn *message.Message
+
+	// innerMiddlewareErr is set once a run has revealed [fault.ErrInnerMiddleware].
+	innerMiddlewareErr error
+
 	// delay is msg's delay metadata, from before the handler could change it.
 	delay compat.Delay
 
@@ -124,7 +130,10 @@ func (d *delivery) tearDown() {
 	d.final.release()
 	d.logIfStillInDoubt()
 
-	if d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate {
+	isProcessed := d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate
+	d.settleStandIn(isProcessed)
+
+	if isProcessed {
 		d.calls.EndProcessed()
 		d.parker.EndProcessed()
 	} else {

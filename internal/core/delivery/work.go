@@ -11,18 +11,20 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/produced"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // A delivery supplies the steps that [transaction.Run] takes between the claim and the commit.
 var _ transaction.Work = (*delivery)(nil)
 
 // withTransaction returns the context through which the handler reaches the event's transaction.
-func (d *delivery) withTransaction(ctx context.Context, tx transaction.Tx) *handlerctx.Context {
+func (d *delivery) withTransaction(ctx context.Context, cancel context.CancelFunc, tx transaction.Tx) *handlerctx.Context {
 	return &handlerctx.Context{
 		Context: ctx,
+		Cancel:  cancel,
 		Handler: d.handlerName,
 		Key:     d.claim.Key,
-		Msg:     d.msg,
+		Msg:     d.resetStandIn(),
 		Delay:   d.delay,
 		Tx:      tx.Raw(),
 		Calls:   &d.calls,
@@ -31,6 +33,8 @@ func (d *delivery) withTransaction(ctx context.Context, tx transaction.Tx) *hand
 		Logger:  d.runner.Logger,
 
 		IsFailureCallback: d.final.hasBegun(),
+		IsUnprotected:     d.runner.Guard.IsUnprotected(d.handlerName),
+		RetryCheck:        d.runner.RetryCheck,
 	}
 }
 
@@ -57,7 +61,8 @@ func (d *delivery) Admit() error {
 
 // Handle calls the user's handler, or its OnFinalFailure callbacks.
 func (d *delivery) Handle(handlerCtx *handlerctx.Context) (messages []*message.Message, err error) {
-	d.runner.Tracer.Handle(d.Info(), handlerCtx.Tx, func() {
+	d.runner.Tracer.Starting(d.Info())
+	d.runner.Guard.Run(handlerCtx, func() {
 		if d.final.hasBegun() {
 			err = d.final.lastRun.RunFailureCallbacks(handlerCtx, d.final.cause)
 			return
@@ -65,16 +70,16 @@ func (d *delivery) Handle(handlerCtx *handlerctx.Context) (messages []*message.M
 
 		// This is deferred because a panic can be a final failure too.
 		defer d.final.setLastRun(handlerCtx)
-		messages, err = d.next(d.msg)
+		messages, err = d.callHandler()
 	})
 	return messages, err
 }
 
 // Prepare checks the messages that the handler returned, and returns those to store with the claim.
 func (d *delivery) Prepare(messages []*message.Message) ([]*message.Message, error) {
-	// A nested handler that gives up nacks the broker's original message. That doesn't show on
-	// d.msg if outer middleware gave us a copy.
-	if d.arrival.IsNacked() {
+	// A nested handler that gives up nacks the broker's original message, and outer middleware may
+	// nack the copy that it gave us.
+	if d.arrival.IsNacked() || wait.IsClosed(d.msg.Nacked()) {
 		return nil, errors.New("can't commit because the message has already been nacked")
 	}
 

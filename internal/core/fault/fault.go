@@ -66,6 +66,10 @@ var (
 var ErrRepeated = errors.New("the handler failed and ran again in one transaction; " +
 	"use Install, or move middleware.Retry outside the idempotency middleware so that each retry gets a new transaction")
 
+// ErrInnerMiddleware means that middleware inside the transaction hides the handler's failures. The
+// message is held without running the handler again, since each run could send another dead letter.
+var ErrInnerMiddleware = fmt.Errorf("%w: other middleware runs inside the event's transaction", ErrSetup)
+
 // ErrSharedName means that a parked event was retried by a handler with a different subscriber ID
 // than the one that parked it.
 var ErrSharedName = errors.New("this subscriber's parked event was picked up " +

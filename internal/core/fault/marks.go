@@ -10,11 +10,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// These are the marks that [Refusal], [HiddenRefusal] and [PossibleRace] attach.
+// These are the marks that [Refusal], [HiddenRefusal], [PossibleRace] and [Incomplete] attach.
 var (
 	errRefused       = errors.New("refused")
 	errHiddenRefusal = errors.New("hidden refusal")
 	errPossibleRace  = errors.New("possible race")
+	errIncomplete    = errors.New("incomplete")
 )
 
 // refusals lists the errors that mean a message can never succeed, so the middleware refuses it
@@ -101,6 +102,18 @@ func PossibleRace(err error) error {
 // IsPossibleRace reports whether err was marked by [PossibleRace].
 func IsPossibleRace(err error) bool {
 	return errors.Is(err, errPossibleRace)
+}
+
+// Incomplete marks an error that fails an attempt because some of the handler's work is missing.
+// Whatever err wraps, that uses up one of the event's retries. Holding the message instead would
+// repeat the handler's emails and calls for as long as the hold lasts. err must not be nil.
+func Incomplete(err error) error {
+	return &markedError{error: err, mark: errIncomplete}
+}
+
+// IsIncomplete reports whether err was marked by [Incomplete].
+func IsIncomplete(err error) bool {
+	return errors.Is(err, errIncomplete)
 }
 
 // Refusal returns a new error for a message that can never succeed.

@@ -9,12 +9,20 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
+// afterCommitCallback is skipped if the handler rolls back a savepoint that it was registered in.
+type afterCommitCallback struct {
+	fn func(ctx context.Context) error
+	in savepoints
+}
+
 // AfterCommit registers a callback for [Context.RunAfterCommit]. It returns an error if ctx doesn't
 // belong to a running handler.
 func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error {
+	callback := afterCommitCallback{fn: fn, in: From(ctx).openSavepoints()}
+
 	return withRunningHandler(ctx, func(c *Context) {
 		c.Tracer.TxUsed(c)
-		c.afterCommit = append(c.afterCommit, fn)
+		c.afterCommit = append(c.afterCommit, callback)
 	})
 }
 
@@ -47,7 +55,11 @@ func (c *Context) RunAfterCommit(
 	defer cancel()
 
 	for _, callback := range callbacks {
-		if err := fault.Guard(func() error { return callback(ctx) }); err != nil {
+		if callback.in.isUndone() {
+			continue
+		}
+
+		if err := fault.Guard(func() error { return callback.fn(ctx) }); err != nil {
 			const line = "idempotency: function of AfterCommit failed; " +
 				"the event has already committed, and the callback won't be retried"
 			c.Logger.Error(line, err, info().Fields())

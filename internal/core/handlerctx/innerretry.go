@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"runtime"
 	"slices"
+	"sync"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
@@ -34,7 +35,13 @@ func (c *Context) Done() <-chan struct{} {
 	if step := compat.RetryStepOf(callers); step != compat.NotRetry {
 		c.ifRunning(func(*Context) { c.noteRetryLocked(step) })
 	}
-	return c.Context.Done()
+
+	// Starting new work with the failed run's context loses that work, and database/sql refuses such
+	// a statement without telling the store. Merely calling Err is harmless.
+	if c.Context.Err() != nil {
+		c.failSuccessor()
+	}
+	return c.watchedDone()
 }
 
 func (c *Context) noteRetryLocked(step compat.RetryStep) {
@@ -53,10 +60,37 @@ func (c *Context) noteRetryLocked(step compat.RetryStep) {
 //
 // It covers a case that [Context.Done] misses. If middleware such as Timeout derives a cancelable
 // context, Retry calls that context's Done instead of ours. Nothing then reveals that a run has
-// failed, so all we can do is warn that Retry is there.
+// failed, so all we can tell is that Retry is there.
 func HasInnerRetry() bool {
 	run := runtime.FuncForPC(reflect.ValueOf((*Context).Run).Pointer())
 	return compat.HasInnerRetry(run)
+}
+
+// RetryCheck refuses a middleware.Retry whose runs [Context.Done] can't tell apart. It's for a
+// middleware that was added without Install, where that Retry is almost certainly the router's. The
+// zero value is ready to use, and it's safe for concurrent use.
+type RetryCheck struct {
+	// cleared is the set of handler names that were found to have no such Retry. Reading the stack is
+	// too slow to repeat for them.
+	cleared sync.Map
+}
+
+// refuseHiddenRetryLocked is called from inside the handler, when it takes its transaction. The
+// caller must hold c.mu.
+func (c *Context) refuseHiddenRetryLocked() {
+	if c.RetryCheck == nil || c.rollbackCause != nil {
+		return
+	}
+	if _, isCleared := c.RetryCheck.cleared.Load(c.Handler); isCleared {
+		return
+	}
+
+	if c.onFinalFailure.isRetryVisible || !HasInnerRetry() {
+		c.RetryCheck.cleared.Store(c.Handler, true)
+		return
+	}
+	c.markRollbackLocked(fmt.Errorf("%w, where middleware.Retry would commit the writes of a failed run; "+
+		"use Install, or add Retry before the idempotency middleware", fault.ErrInnerMiddleware))
 }
 
 // handlerRun identifies a call to a handler that was created by idempotency.Handler.

@@ -21,12 +21,15 @@ const (
 
 	// LeftOut is the scope of a message whose handler Install doesn't cover.
 	LeftOut
+
+	// Library is the scope of the library's own statements, which never join a handler's transaction.
+	Library
 )
 
 // scopeKey finds the innermost [Scope] or *[Context]. Scopes are set by [Context.RunAfterCommit]
-// and by packages install, produced and outbox. They're read by outbox, batch and idempotencytest.
-// A scope can't be an argument, because Watermill's publishers and handlers receive nothing but
-// messages.
+// and by packages install, produced and outbox. They're read by outbox, batch, unjoined and
+// idempotencytest. A scope can't be an argument, because Watermill's publishers and handlers receive
+// nothing but messages.
 type scopeKey struct{}
 
 // WithScope returns a context whose innermost scope is scope.

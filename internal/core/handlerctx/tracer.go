@@ -11,9 +11,10 @@ type Tracer interface {
 	// through [AfterCommit].
 	TxUsed(c *Context)
 
-	// TxMissed is called when one of the handler's statements is about to run outside the
-	// transaction, or has been refused.
-	TxMissed(c *Context, miss Miss)
+	// TxMissed is called when one of the handler's statements has run outside the transaction, or
+	// came too late for it. location is the file and line in the user's code, or empty if that code is
+	// the caller.
+	TxMissed(c *Context, miss Miss, location string)
 }
 
 // Miss is the reason why a statement or outgoing message didn't become part of the handler's
@@ -21,23 +22,12 @@ type Tracer interface {
 type Miss uint8
 
 const (
-	// NoContext means that a statement ran without the handler's context.
+	// NoContext means that a query ran without the handler's context, or on a connection or
+	// transaction that was taken from the pool without it.
 	NoContext Miss = iota
-
-	// KeptConn means that a statement ran on a connection or transaction that was taken from the
-	// pool with a different context.
-	KeptConn
 
 	// OtherStore means that a statement wrote through the DB of a store with a different pool.
 	OtherStore
-
-	// NoMessageContext means that a message was published to the outbox without the handler's
-	// context.
-	NoMessageContext
-
-	// RefusedWithoutContext means that an Outbox refused a message without the handler's context,
-	// because the message is delayed or there's no broker's publisher to pass it to.
-	RefusedWithoutContext
 
 	// TooLate means that a statement or message was refused because the handler had already
 	// returned.
@@ -59,6 +49,6 @@ func (c *Context) ReportLateUse() {
 	c.mu.Unlock()
 
 	if isWorkLost {
-		c.Tracer.TxMissed(c, TooLate)
+		c.Tracer.TxMissed(c, TooLate, "")
 	}
 }

@@ -16,6 +16,7 @@ func Tx(ctx context.Context, isWanted func(tx any) bool) (tx any, ok bool, err e
 		ok = isWanted(tx)
 		if ok {
 			c.Tracer.TxTaken(c)
+			c.refuseHiddenRetryLocked()
 		}
 	})
 	return tx, ok, err

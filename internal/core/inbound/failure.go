@@ -57,18 +57,22 @@ type Callbacks struct {
 func (a *Arrival) RememberCallbacks(callbacks Callbacks, release func()) {
 	a.permanentErr = nil
 	a.callbacks = &callbacks
-	if release == nil {
-		return
+	if release != nil {
+		a.AfterReply(release)
 	}
+}
 
+// AfterReply calls fn once a failed message has been acked or nacked, after which no outer Retry can
+// call again.
+func (a *Arrival) AfterReply(fn func()) {
 	// Without Install, the next call gets a new Arrival, and the message may never be acked.
 	if !a.isInstalled() {
-		release()
+		fn()
 		return
 	}
 
 	go func() {
-		defer release()
+		defer fn()
 
 		select {
 		case <-a.Msg.Acked():

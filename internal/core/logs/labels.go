@@ -8,8 +8,6 @@ type Label string
 
 // These labels are for mistakes in how the middleware and its handlers are set up.
 const (
-	LateInstall Label = "Install has no effect after router.Run"
-
 	UnknownIsolatedID Label = "WithIsolation names a subscriber ID that no handler has"
 
 	UnknownRollbackID Label = "WithStatementRollback names a subscriber ID that no handler has"
@@ -37,8 +35,6 @@ const (
 const (
 	ByteOrderMark Label = "a byte order mark changes the ID of a CloudEvent, so repeats may be processed twice"
 
-	SameOutgoingID Label = "two messages of one event have the same topic and event ID, so a consumer takes only one"
-
 	RepublishedEvent Label = "handler published its own event ID to its own topic, " +
 		"where it is skipped as a duplicate or refused"
 )
@@ -47,29 +43,14 @@ const (
 const (
 	SelfWait Label = "handler waits for itself"
 
-	OuterTx Label = "other middleware has a transaction open that commits after the claim, " +
-		"so a crash can lose the event"
-
 	UnusedTx Label = "no handler has used the event's transaction yet"
 
 	NoContext Label = "statement ran without the message's context, outside the event's transaction"
 
-	KeptConn Label = "a Conn or Tx was first used without the message's context, so a retry repeats its writes"
-
 	OtherStore Label = "handler wrote through the DB of another store, so a retry repeats that write"
-
-	NoMessageContext Label = "message was published without the handler's context, so it leaves before the commit"
-
-	RefusedWithoutContext Label = "outbox refused a message without the handler's context"
 
 	TooLate Label = "statement or message was refused, because its handler had returned, " +
 		"and the event counts as processed"
-
-	RefusedMessage Label = "outbox refused a message, and its handler went on without it"
-
-	RefusedStatement Label = "statement or transaction was refused, and its handler went on without it"
-
-	OverlappingTx Label = "a rollback also undid a committed transaction inside it"
 )
 
 // These labels are for mistakes in how the store or the database is set up.

@@ -47,6 +47,9 @@ func (s *streak) blame(kind fault.Kind, err error, now time.Time) fault.Kind {
 	case fault.IsRefusal(err):
 		return fault.Message
 
+	case kind == fault.Handler && fault.IsIncomplete(err):
+		return fault.Handler
+
 	case errors.Is(err, fault.ErrSetup), errors.Is(err, fault.ErrNoTx):
 		return fault.Setup
 

@@ -32,25 +32,6 @@ type End struct {
 
 	// UnknownCommit is set if COMMIT got no response.
 	UnknownCommit *UnknownCommit
-
-	// contextErr is the error of the handler's context at the moment the handler succeeded. It's
-	// nil if the transaction is known to have rolled back.
-	contextErr error
-}
-
-// LogIfCutShort logs an event whose handler succeeded although its context had been canceled. The
-// handler may have swallowed the cancellation and skipped some work, but there's no way to tell,
-// and existing programs rely on the commit. The line is logged only after COMMIT so that nobody
-// repairs an event that was rolled back.
-func (e *End) LogIfCutShort(handlerCtx *handlerctx.Context) {
-	if e.contextErr == nil {
-		return
-	}
-
-	const line = "idempotency: handler returned nil after its context had ended, so some of its work may be missing; " +
-		"check the event's writes and messages " +
-		"(see docs/troubleshooting.md#a-handler-returned-nil-after-its-context-was-canceled)"
-	handlerCtx.Logger.Error(line, e.contextErr, handlerCtx.Fields())
 }
 
 func (e *End) recordWrites(tx Tx) {

@@ -29,19 +29,14 @@ type Work interface {
 	Prepare(produced []*message.Message) (stored []*message.Message, err error)
 }
 
-// Run does the work in tx, which holds the claim, and commits. After a failure, it rolls back and
-// undoes the handler's changes to the message, so that they reach neither the next attempt nor a
-// dead-letter queue.
+// Run does the work in tx, which holds the claim, and commits. After a failure, it rolls back.
 func Run(ctx context.Context, tx Tx, handlerCtx *handlerctx.Context, work Work, watch *progress.Watch) (end End) {
-	original := detachContent(handlerCtx.Msg)
-
 	// The cleanup is deferred so that it runs even if the handler calls runtime.Goexit.
 	isCommitted := false
 	defer func() {
 		end.recordWrites(tx)
 		if !isCommitted {
 			end.recordRollback(tx, Rollback(ctx, tx))
-			original.restore(handlerCtx.Msg)
 		}
 	}()
 
@@ -49,8 +44,7 @@ func Run(ctx context.Context, tx Tx, handlerCtx *handlerctx.Context, work Work, 
 		return End{Err: err}
 	}
 
-	// A handler that started with a canceled context could swallow the errors of all its work, and
-	// appear to have succeeded.
+	// There's no point in starting a handler whose work would be refused.
 	if err := handlerCtx.Err(); err != nil {
 		return End{Err: err}
 	}
@@ -110,10 +104,9 @@ func handle(handlerCtx *handlerctx.Context, work Work) (handlerOutput, error) {
 		return handlerOutput{}, fmt.Errorf("%w: %w", fault.ErrRolledBack, err)
 	}
 
-	// Check whether a returned message repeats the event ID of another outgoing message.
-	const anyOutbox = ""
-	handlerCtx.NoteOutgoing(anyOutbox, message.PublishTopicFromCtx(handlerCtx), produced)
-	handlerCtx.LogMistakes()
+	if err := handlerCtx.CheckReturned(message.PublishTopicFromCtx(handlerCtx), produced); err != nil {
+		return handlerOutput{}, fmt.Errorf("%w: %w", fault.ErrRolledBack, err)
+	}
 
 	return handlerOutput{produced: produced, stored: stored}, nil
 }
@@ -141,8 +134,6 @@ func commit(
 	output handlerOutput,
 	watch *progress.Watch,
 ) End {
-	contextErr := handlerCtx.Err()
-
 	// COMMIT has no timeout, because a slow one would then never get through. It's up to the store
 	// to notice a lost connection.
 	var err error
@@ -155,10 +146,10 @@ func commit(
 	}
 	if err != nil {
 		unknown := &UnknownCommit{Handler: handlerCtx, claimedAt: tx.ClaimedAt()}
-		return End{Err: err, UnknownCommit: unknown, contextErr: contextErr}
+		return End{Err: err, UnknownCommit: unknown}
 	}
 
-	return End{Produced: output.produced, contextErr: contextErr}
+	return End{Produced: output.produced}
 }
 
 // Rollback rolls back tx, even if ctx has been canceled.

@@ -17,7 +17,7 @@ func (l *Listener) EarlyAck(info event.Info) {
 	l.earlyAckOnce.Do(func() {
 		const line = "idempotency: message acked before its transaction committed; " +
 			"a crash or rollback would lose the event, " +
-			"so remove middleware.InstantAck and any calls to msg.Ack, and let the router ack"
+			"so remove middleware.InstantAck and any other middleware that calls msg.Ack"
 		l.Logger.Error(logs.RecordMistake(logs.EarlyAck, line), nil, info.Fields())
 	})
 }

@@ -1,7 +1,6 @@
 package warnings
 
 import (
-	"context"
 	"errors"
 	"sync/atomic"
 
@@ -15,8 +14,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
-// This file warns about writes and messages that bypass the event's transaction. They don't commit
-// or roll back with the claim, so they can be lost or applied twice.
+// This file warns about work outside the event's transaction that package unjoined can't refuse,
+// because it may be harmless or the event has already committed.
 
 var errUnprotected = errors.New("writes are not protected by the event's transaction; " +
 	"if that's intentional, pass the handler's name to idempotency.WithUnprotectedWrites")
@@ -29,16 +28,10 @@ var missWarnings = [...]struct {
 }{
 	handlerctx.NoContext: {
 		label: logs.NoContext,
-		cause: errUnprotected,
+		cause: errors.New("the query can't see the handler's own writes; " +
+			"if that's intentional, use the real pool or pass the handler's name to idempotency.WithUnprotectedWrites"),
 		line: "idempotency: statement ran without the message's context, outside the event's transaction; " +
-			"pass msg.Context() to every query (in GORM, use db.WithContext)",
-	},
-	handlerctx.KeptConn: {
-		label: logs.KeptConn,
-		cause: errUnprotected,
-		line: "idempotency: a Conn or Tx was first used without the message's context, " +
-			"so a retry repeats its writes; open the Conn or Tx inside the handler with msg.Context(), " +
-			"for example by calling BeginTx instead of Begin",
+			"pass msg.Context() to every query, and to BeginTx and Conn (in GORM, use db.WithContext)",
 	},
 	handlerctx.OtherStore: {
 		label: logs.OtherStore,
@@ -46,18 +39,6 @@ var missWarnings = [...]struct {
 		line: "idempotency: handler wrote through the DB of another store, so a retry repeats that write; " +
 			"use the DB of the store that holds the event's claim, " +
 			"or give each database its own handler (see docs/guides/stores.md#two-databases)",
-	},
-	handlerctx.NoMessageContext: {
-		label: logs.NoMessageContext,
-		cause: errUnprotected,
-		line: "idempotency: message was published without the handler's context, so it leaves before the commit; " +
-			"pass the incoming message's context to the outgoing message's SetContext, or to your CQRS bus",
-	},
-	handlerctx.RefusedWithoutContext: {
-		label: logs.RefusedWithoutContext,
-		cause: fault.ErrNoTx,
-		line: "idempotency: outbox refused a message without the handler's context; " +
-			"pass the incoming message's context to the outgoing message's SetContext, or to your CQRS bus",
 	},
 	handlerctx.TooLate: {
 		label: logs.TooLate,
@@ -70,13 +51,9 @@ var missWarnings = [...]struct {
 
 // writeState is what a [Listener] knows about one handler's writes.
 type writeState struct {
-	// statements detects the statements that the handler runs without its context.
-	statements unjoined.Watcher
-
-	// hasMissed, indexed by [handlerctx.Miss], and hasOuterTx record the mistakes seen so far, so
-	// that each is logged only once.
-	hasMissed  [len(missWarnings)]atomic.Bool
-	hasOuterTx atomic.Bool
+	// hasMissed, indexed by [handlerctx.Miss], records the mistakes seen so far, so that each is
+	// logged only once.
+	hasMissed [len(missWarnings)]atomic.Bool
 
 	// isAccountedFor reports whether we know where the handler's writes go: either it has used its
 	// transaction, or a warning has explained why it doesn't.
@@ -86,85 +63,22 @@ type writeState struct {
 	eventsWithoutTx atomic.Int64
 }
 
-// Handle calls run, which runs the handler, and warns if the handler uses a store's DB or the
-// outbox without passing its context.
-func (l *Listener) Handle(info event.Info, tx any, run func()) {
-	writes := &l.handler(info.SubscriberID, info.Handler).writes
-
-	// Watching slows down every statement that lacks the context, so skip it if we've already
-	// warned or the statements are deliberate.
-	if writes.hasMissed[handlerctx.NoContext].Load() || l.IsUnprotected(info.Handler) {
-		run()
-		return
-	}
-
-	writes.statements.Watch(tx, run, func(miss handlerctx.Miss, location string) {
-		shouldLog := writes.recordMiss(miss)
-		if shouldLog {
-			l.logMiss(miss, location, info.Fields())
-		}
-	})
-}
-
-// TxMissed implements [handlerctx.Tracer]. It warns about a statement that missed the transaction
-// even though it had the handler's context.
-func (l *Listener) TxMissed(c *handlerctx.Context, miss handlerctx.Miss) {
-	// Nobody has a statement refused on purpose, so WithUnprotectedWrites doesn't silence that
-	// warning.
-	isIntended := miss != handlerctx.TooLate && l.IsUnprotected(c.Handler)
-	if isIntended {
-		return
-	}
-
-	shouldLog := l.handler(c.Key.SubscriberID, c.Handler).writes.recordMiss(miss)
-	if shouldLog {
-		l.logMiss(miss, unjoined.CallerLocation(), c.Fields())
-	}
-}
-
-// recordMiss records a miss, and reports whether it should be logged. Each kind of miss is logged
-// once per handler.
-func (w *writeState) recordMiss(miss handlerctx.Miss) (shouldLog bool) {
-	w.isAccountedFor.Store(true)
-
-	// Beginning a transaction without the handler's context causes both kinds of miss, and one
-	// warning is enough.
-	if miss == handlerctx.KeptConn {
-		miss = handlerctx.NoContext
-	}
-	hasMissedBefore := w.hasMissed[miss].Swap(true)
-
-	// An outer transaction also causes misses, but it has its own warning.
-	return !hasMissedBefore && !w.hasOuterTx.Load()
-}
-
-// logMiss logs the warning for a miss. location is the file and line in the user's code.
-func (l *Listener) logMiss(miss handlerctx.Miss, location string, fields watermill.LogFields) {
-	warning := missWarnings[miss]
-	fields = fields.Add(watermill.LogFields{"statement_at": location})
-	l.Logger.Error(logs.RecordMistake(warning.label, warning.line), warning.cause, fields)
-}
-
-// checkOuterTx warns if other middleware has opened a transaction around ours. It has to run before
-// the claim, which may block on that transaction's connection or locks.
-func (l *Listener) checkOuterTx(ctx context.Context, info event.Info) {
-	if !unjoined.HasOpenTx(ctx) || l.IsUnprotected(info.Handler) {
-		return
-	}
-
-	writes := &l.handler(info.SubscriberID, info.Handler).writes
+// TxMissed implements [handlerctx.Tracer]. It logs each kind of miss once per handler.
+func (l *Listener) TxMissed(c *handlerctx.Context, miss handlerctx.Miss, location string) {
+	writes := &l.handler(c.Key.SubscriberID, c.Handler).writes
 	writes.isAccountedFor.Store(true)
 
-	wasLogged := writes.hasOuterTx.Swap(true)
-	if !wasLogged {
-		const line = "idempotency: other middleware has a transaction open that commits after the claim, " +
-			"so a crash can lose the event; remove that middleware, or apply it directly to the handler function " +
-			"(see docs/guides/one-transaction.md#transaction-middleware)"
-
-		// Unlike errUnprotected, this doesn't suggest silencing the warning, since events could be lost.
-		cause := errors.New("writes are not protected by the event's transaction")
-		l.Logger.Error(logs.RecordMistake(logs.OuterTx, line), cause, info.Fields())
+	wasLogged := writes.hasMissed[miss].Swap(true)
+	if wasLogged {
+		return
 	}
+
+	if location == "" {
+		location = unjoined.CallerLocation()
+	}
+	warning := missWarnings[miss]
+	fields := c.Fields().Add(watermill.LogFields{"statement_at": location})
+	l.Logger.Error(logs.RecordMistake(warning.label, warning.line), warning.cause, fields)
 }
 
 // checkUnusedTx warns about a handler that has processed many events without its transactions ever

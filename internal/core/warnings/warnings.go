@@ -71,7 +71,6 @@ type handlerState struct {
 // Identified checks for the mistakes that are visible before the event is claimed. plainID is the
 // event ID as the key function returned it, without a shard suffix.
 func (l *Listener) Identified(info event.Info, msg *message.Message, plainID string) {
-	l.checkOuterTx(msg.Context(), info)
 	l.checkEventID(info, msg, plainID)
 }
 

@@ -7,6 +7,6 @@
 // An [EventTx] builds on the session to let code that was written for a connection pool run inside
 // the event's transaction. Each transaction that such code begins becomes a [Savepoint]. That
 // emulation isn't perfect, so the event also watches for results that would have been different on
-// a pool, and then fails the attempt, restarts it or logs an error. The remaining differences are
-// listed in docs/limits.md#storedb.
+// a pool, and then fails or restarts the attempt. The remaining differences are listed in
+// docs/limits.md#storedb.
 package handlertx

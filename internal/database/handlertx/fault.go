@@ -55,11 +55,11 @@ func (s *Session) Explain(err error) error {
 	explained := fmt.Errorf("%s; %s; ignored error: %w; resulting error: %w",
 		ignoredErrorText, cmp.Or(s.advice, adviceUseOption), s.lastFailure, err)
 
-	// An outage or a missing table says nothing about the event. Any other server error means that
-	// the database rejected the event's data.
+	// An outage, a missing table or a used-up sequence says nothing about the event. Any other server
+	// error means that the database rejected the event's data.
 	isServerError := sqlstate.Of(s.lastFailure) != ""
 	isDataRejected := isServerError && s.Judge(s.lastFailure) == idempotency.FaultHandler && !s.MayBeDirty()
-	if !isDataRejected {
+	if !isDataRejected || sqlstate.IsOutOfIDs(s.lastFailure) {
 		return explained
 	}
 

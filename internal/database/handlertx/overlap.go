@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-
-	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
 // On a pool, transactions are independent of each other. Savepoints aren't: they share their locks,
@@ -20,28 +18,14 @@ var (
 	}
 	errWritesUndone = errors.New("a rollback undid writes or messages from outside the transaction being rolled back; " +
 		"after the handler begins a transaction, run statements on that transaction instead of store.DB(), " +
-		"and don't publish until it ends; " +
+		"and don't publish or begin another transaction until it ends; " +
 		"if you only use the transaction to recover from a SQL error, replace it with WithStatementRollback")
 )
-
-// nestedSavepoint is a savepoint that the handler created with its own SQL inside a [Savepoint], as
-// GORM does for nested transactions.
-type nestedSavepoint struct {
-	name string
-
-	// firstWrite is the index in [savepointStack.writes] of the first write that a rollback would
-	// undo.
-	firstWrite int
-}
 
 // trackChangesLocked records the writes and savepoint commands in a statement that has taken
 // effect.
 func (e *EventTx) trackChangesLocked(ctx context.Context, stmt statement) {
-	if len(e.savepoints.open) == 0 {
-		return
-	}
-
-	if stmt.effects.MayWrite {
+	if stmt.effects.MayWrite && len(e.savepoints.open) > 0 {
 		writer := stmt.source
 		if isOutsideSavepoints(ctx) {
 			// The caller doesn't expect a savepoint's rollback to undo this write, so record it as
@@ -51,43 +35,9 @@ func (e *EventTx) trackChangesLocked(ctx context.Context, stmt statement) {
 		e.savepoints.writes = append(e.savepoints.writes, writer)
 	}
 
-	if savepoint := stmt.source.Savepoint; savepoint != nil {
-		for _, command := range stmt.effects.Savepoints {
-			savepoint.trackNestedLocked(command)
-		}
+	for _, command := range stmt.effects.Savepoints {
+		e.trackNamedLocked(stmt, command) //nolint:contextcheck // No context ends such a savepoint.
 	}
-}
-
-// trackNestedLocked applies a SAVEPOINT, RELEASE or ROLLBACK TO command to s.nested.
-func (s *Savepoint) trackNestedLocked(command sqltext.Savepoint) {
-	if command.Verb == "savepoint" {
-		s.nested = append(s.nested, nestedSavepoint{name: command.Name, firstWrite: len(s.event.savepoints.writes)})
-		return
-	}
-
-	i, ok := s.findNestedLocked(command.Name)
-	if !ok {
-		return
-	}
-
-	// Both commands destroy any later savepoints, but ROLLBACK TO keeps the one it names.
-	if command.Verb == "rollback" {
-		s.noteUndoneWritesLocked(s.event.writersSinceLocked(s.nested[i].firstWrite))
-		s.nested = s.nested[:i+1]
-	} else {
-		s.nested = s.nested[:i]
-	}
-}
-
-// findNestedLocked looks up name in s.nested. A name that has been reused refers to the newest
-// savepoint.
-func (s *Savepoint) findNestedLocked(name string) (index int, ok bool) {
-	for i, nested := range slices.Backward(s.nested) {
-		if nested.name == name {
-			return i, true
-		}
-	}
-	return 0, false
 }
 
 // writersSinceLocked returns the sources of the writes from index first onward, except for
@@ -107,15 +57,10 @@ func (s *Savepoint) noteUndoneWritesLocked(writers []Source) {
 			continue
 		}
 
-		switch {
-		case slices.Contains(e.savepoints.open, writer.Savepoint):
+		if slices.Contains(e.savepoints.open, writer.Savepoint) {
 			// The writer hasn't committed yet, so it can still be told.
 			writer.Savepoint.err = errOverlap
-		case writer.Savepoint != nil && writer.Savepoint.number > s.number:
-			// The writer began and committed inside s. Programs may rely on transactions nesting
-			// like that, so this is only logged.
-			e.lostWork.hasUndoneCommitted = true
-		default:
+		} else {
 			e.fatalErr = errWritesUndone
 		}
 	}

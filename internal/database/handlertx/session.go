@@ -17,8 +17,8 @@ var (
 	// ErrRefused is returned to a handler that calls Commit or Rollback on the event's transaction.
 	ErrRefused = errors.New("handlers must not end the transaction; return an error to roll back or nil to commit")
 
-	// ErrEnded means that the handler ended the event's transaction by executing COMMIT or ROLLBACK
-	// as SQL.
+	// ErrEnded means that the handler ended the event's transaction in a way that couldn't be refused,
+	// such as in a stored procedure or on the driver's connection.
 	ErrEnded = fmt.Errorf("%w: %w", idempotency.ErrTxEnded, ErrRefused)
 
 	errHandlerReturned = fmt.Errorf("%w: the event's handler has already returned", idempotency.ErrTxEnded)

@@ -84,7 +84,7 @@ func (e *EventTx) runUndoablyLocked(ctx context.Context, stmt statement, execute
 	case err == nil:
 		return nil, e.keepStatementLocked(ctx, stmt, name)
 
-	case !sqlstate.IsDataRejected(err), sqlstate.MayBeServerLimit(err):
+	case !sqlstate.IsDataRejected(err), sqlstate.MayBeServerLimit(err), sqlstate.IsOutOfIDs(err):
 		// If the driver refused the statement, the transaction carries on inside its savepoint.
 		e.undo.subtransactions++
 		e.adviseLocked(err, adviceNotData)

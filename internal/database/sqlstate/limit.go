@@ -40,3 +40,19 @@ func MayBeServerLimit(err error) bool {
 		return false
 	}
 }
+
+// IsOutOfIDs reports whether a sequence or an auto-increment column has reached its maximum. That
+// looks like bad data, but every insert fails until an operator widens the column.
+func IsOutOfIDs(err error) bool {
+	const (
+		sequenceLimitExceeded = "2200H"
+
+		autoIncrementOutOfRange = 167
+		autoIncrementReadFailed = 1467
+		sequenceRunOut          = 4084
+	)
+
+	number, _ := drivers.MySQLCode(err)
+	isMySQL := number == autoIncrementOutOfRange || number == autoIncrementReadFailed || number == sequenceRunOut
+	return isMySQL || Of(err) == sequenceLimitExceeded
+}

@@ -17,19 +17,18 @@ const (
 	SQLite
 )
 
+// Unknown stands for statements whose text isn't available. They may do anything but be forbidden.
+const Unknown = "\x00"
+
 // Effects describes what a string of one or more SQL statements may do.
 type Effects struct {
 	// Verb is the statement's first word, in lowercase. It's empty unless there is exactly one
 	// statement.
 	Verb string
 
-	// Commits is the uppercase first word of a statement that's certain to commit the transaction
-	// on MySQL, or "" if there is none.
-	Commits string
-
-	// NeedsNoTx is true if SQLite rejects one of the statements inside a transaction. The
-	// transaction stays open in that case.
-	NeedsNoTx bool
+	// Forbidden is the uppercase first word of a statement that can't run inside the event's
+	// transaction, usually because it would end that transaction. It's "" if there is none.
+	Forbidden string
 
 	// MayEnd is true if a statement may end the transaction, so that only the database can tell
 	// whether it's still open.
@@ -76,6 +75,10 @@ var harmlessBeforeParen = []string{
 
 // Effects returns the combined effects of the statements in text.
 func (s Syntax) Effects(text string) Effects {
+	if text == Unknown {
+		return Effects{MayEnd: true, MayWrite: true, Writes: true, MayRead: true}
+	}
+
 	lex := lexer{syntax: s, backslashEscapes: s == MySQL}
 	effects := analyze(lex, text)
 
@@ -116,7 +119,9 @@ func analyze(lex lexer, text string) Effects {
 				effects.MayCall = true
 			}
 		case ";":
-			if len(current) > 0 {
+			if current.hasOpenBody(lex.syntax) {
+				current = append(current, token)
+			} else if len(current) > 0 {
 				effects.add(current, lex.syntax)
 				statementCount++
 				current = current[:0]
@@ -126,6 +131,10 @@ func analyze(lex lexer, text string) Effects {
 		}
 	}
 
+	// A body that never closes may hide anything.
+	if len(current) > 0 {
+		effects.MayEnd, effects.MayWrite = true, true
+	}
 	if statementCount > 1 {
 		effects.Verb = ""
 	}
@@ -136,11 +145,8 @@ func analyze(lex lexer, text string) Effects {
 func (e *Effects) add(stmt statement, syntax Syntax) {
 	e.Verb = stmt.verb()
 
-	if syntax == MySQL && stmt.commitsOnMySQL() {
-		e.Commits = strings.ToUpper(stmt.verb())
-	}
-	if syntax == SQLite && stmt.hasVerb("begin", "vacuum") {
-		e.NeedsNoTx = true
+	if stmt.isForbidden(syntax) {
+		e.Forbidden = strings.ToUpper(stmt.verb())
 	}
 
 	// A statement such as CALL or EXECUTE runs code that we can't see.
@@ -149,7 +155,7 @@ func (e *Effects) add(stmt statement, syntax Syntax) {
 	e.MayEnd = e.MayEnd || isOpaque || stmt.endsTransaction()
 	e.MayRead = e.MayRead || isOpaque || stmt.readsWithoutLock()
 	e.MayWrite = e.MayWrite || stmt.mayWrite()
-	e.Writes = e.Writes || stmt.changesRows()
+	e.Writes = e.Writes || stmt.changesRows(syntax)
 
 	if stmt.hasVerb("set") && stmt.containsAny("autocommit") {
 		e.SetsAutocommit = true

@@ -20,6 +20,33 @@ var mysqlPlainVerbs = []string{
 // statement is the lowercase words of one SQL statement. It has at least one word.
 type statement []string
 
+// isForbidden reports whether the statement is certain to end a transaction, or to be rejected only
+// because it's inside one.
+func (s statement) isForbidden(syntax Syntax) bool {
+	switch syntax {
+	case MySQL:
+		// END only closes a compound statement there.
+		return s.commitsOnMySQL() || (s.hasVerb("rollback") && s.endsTransaction())
+	case SQLite:
+		return s.endsTransaction() || s.hasVerb("begin", "vacuum")
+	default:
+		return s.endsTransaction()
+	}
+}
+
+// hasOpenBody reports whether the words so far end inside the body of a SQLite trigger, or of a
+// PostgreSQL function in standard SQL. The END that closes such a body doesn't end the transaction.
+func (s statement) hasOpenBody(syntax Syntax) bool {
+	if len(s) == 0 || !s.hasVerb("create") {
+		return false
+	}
+
+	isTrigger := syntax == SQLite && s.containsAny("trigger") && s.containsAny("begin")
+	isFunction := syntax == PostgreSQL && s.countPhrase("begin", "atomic") > 0
+	isClosed := s.countPhrase(";", "end") > 0 || s.countPhrase("atomic", "end") > 0
+	return (isTrigger || isFunction) && !isClosed
+}
+
 // commitsOnMySQL reports whether the statement is certain to commit the transaction on MySQL.
 func (s statement) commitsOnMySQL() bool {
 	// CREATE and DROP don't commit for a temporary table, and DROP PREPARE only frees a prepared
@@ -79,13 +106,17 @@ func (s statement) mayWrite() bool {
 }
 
 // changesRows reports whether the statement is meant to change rows. An unknown verb doesn't count.
-func (s statement) changesRows() bool {
+func (s statement) changesRows(syntax Syntax) bool {
 	if s.hasVerb("with") {
 		// Look for "into" because "insert" and "replace" are also function names. Without "set",
 		// "update" may be just a locking clause.
 		return s.containsAny("into", "delete") || (s.containsAny("update") && s.containsAny("set"))
 	}
-	return s.hasVerb("insert", "update", "delete", "merge", "replace", "copy", "load", "truncate", "call", "do")
+	if s.hasVerb("do") {
+		// On MySQL, DO is a SELECT that discards its result.
+		return syntax != MySQL
+	}
+	return s.hasVerb("insert", "update", "delete", "merge", "replace", "copy", "load", "truncate", "call")
 }
 
 func (s statement) verb() string {

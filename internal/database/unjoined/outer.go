@@ -2,10 +2,12 @@ package unjoined
 
 import (
 	"context"
+	"fmt"
 	"sync"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 )
 
@@ -39,8 +41,17 @@ func NoteTx(ctx context.Context) (end func()) {
 	return sync.OnceFunc(func() { removeOpenTx(id) })
 }
 
-// HasOpenTx reports whether a transaction recorded by [NoteTx] is still open for ctx's message.
-func HasOpenTx(ctx context.Context) bool {
+// CheckOuterTx returns an error if a transaction recorded by [NoteTx] is still open for ctx's message.
+func (g *Guard) CheckOuterTx(ctx context.Context, handler string) error {
+	if !hasOpenTx(ctx) || g.IsUnprotected(handler) {
+		return nil
+	}
+	return fmt.Errorf("%w: other middleware has a transaction open that would commit after the claim, "+
+		"so a crash could lose the event; remove that middleware, or apply it directly to the handler function "+
+		"(see docs/guides/one-transaction.md#transaction-middleware)", fault.ErrSetup)
+}
+
+func hasOpenTx(ctx context.Context) bool {
 	outerTxs.mu.Lock()
 	defer outerTxs.mu.Unlock()
 

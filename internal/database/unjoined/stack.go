@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// maxDepth is how many stack frames are searched. Repositories and ORMs add a few dozen frames.
+	// maxDepth is how many stack frames are read at a time. Repositories and ORMs add a few dozen.
 	maxDepth = 256
 
 	// skipToCaller makes [runtime.Callers] leave out itself and the function that calls it.
@@ -38,20 +38,67 @@ var libraries = []string{
 	"gorm.io/",
 }
 
-// markerPC is the return address inside [runMarked]. A stack contains it only while [Watcher.Watch]
-// is running a handler on that goroutine.
-var markerPC = func() uintptr {
-	var callers [1]uintptr
-	runMarked(func() { runtime.Callers(skipToCaller, callers[:]) })
-	return callers[0]
-}()
+// mark is a stack frame that says what [Guard.Run] wants to know about the handler below it.
+type mark uint8
 
-// runMarked calls fn with [markerPC] on the stack. If it were inlined, the address would differ
-// between call sites.
-//
+const (
+	// markNone means that the goroutine isn't running a handler.
+	markNone mark = iota
+
+	// markExempt hides the mark of any handler that has called an unprotected one.
+	markExempt
+
+	// markWrites asks for writes and messages to be refused, and markAll also for reads to be reported.
+	markWrites
+	markAll
+)
+
+// markPCs has the return address that stands for each mark, starting with markExempt.
+var markPCs = [...]uintptr{pcOf(markExempt), pcOf(markWrites), pcOf(markAll)}
+
+// runMarked calls fn with m on the stack. Each mark needs a function of its own, and if those were
+// inlined, their addresses would differ between call sites.
+func runMarked(m mark, fn func()) {
+	switch m { //nolint:exhaustive // No handler runs with markNone.
+	case markExempt:
+		runExempt(fn)
+	case markWrites:
+		runWrites(fn)
+	default:
+		runAll(fn)
+	}
+}
+
 //go:noinline
-func runMarked(fn func()) {
-	fn()
+func runExempt(fn func()) { fn() }
+
+//go:noinline
+func runWrites(fn func()) { fn() }
+
+//go:noinline
+func runAll(fn func()) { fn() }
+
+func pcOf(m mark) uintptr {
+	var callers [1]uintptr
+	runMarked(m, func() { runtime.Callers(skipToCaller, callers[:]) })
+	return callers[0]
+}
+
+// innermostMark returns the mark of the handler that's running the calling code.
+func innermostMark() mark {
+	var callers [maxDepth]uintptr
+	for skip := skipToCaller; ; skip += maxDepth {
+		depth := runtime.Callers(skip, callers[:])
+		for _, pc := range callers[:depth] {
+			if i := slices.Index(markPCs[:], pc); i >= 0 {
+				return markExempt + mark(i) //nolint:gosec // There are three marks.
+			}
+		}
+
+		if depth < maxDepth {
+			return markNone
+		}
+	}
 }
 
 // CallerLocation returns the file and line of the user's code that led to this call.
@@ -82,7 +129,7 @@ func isLibraryFunction(name string) bool {
 // goroutineID returns the current goroutine's number from the first line of its stack trace, which
 // looks like "goroutine 7 [running]".
 //
-// [markerPC] shows only that some handler is running, and the ID tells which one. If the format
+// A [mark] shows only that some handler is running, and the ID tells which one. If the format
 // changed so that goroutines shared an ID, their findings would get mixed up.
 func goroutineID() string {
 	const headerSize = 32

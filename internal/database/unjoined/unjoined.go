@@ -1,51 +1,49 @@
-// Package unjoined detects statements that a handler runs through store.DB() but that don't join
-// the event's transaction, usually because they weren't given the message's context.
+// Package unjoined refuses the writes and outbox messages of a handler that would escape the event's
+// transaction, usually because they weren't given the message's context. It only reports such reads.
 //
-// Without that context, only the call stack links a statement to a handler. [Watcher.Watch]
-// therefore runs the handler under a recognizable stack frame, which [NoteStatement] searches for.
-// Any findings are kept under the goroutine's ID until the handler returns and Watch reports them.
-// As a result, a statement that lacks the context and runs on another goroutine is never reported.
+// Without that context, only the call stack links a statement to a handler. [Guard.Run] therefore
+// runs the handler under a recognizable stack frame, which [AdmitStatement] searches for. Any
+// findings are kept under the goroutine's ID until the handler returns. As a result, work that lacks
+// the context and runs on another goroutine goes unnoticed.
 package unjoined
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"math/rand/v2"
-	"runtime"
-	"slices"
 	"sync"
 	"sync/atomic"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
-// Searching a stack takes microseconds, which is too much to add to every statement in the rest of
-// the program, so statements are sampled.
+// Searching a stack takes microseconds, which is too much to add to every query in the rest of the
+// program, so reads are sampled. Writes and messages never are.
 const (
-	// maxSkipped bounds how many statements go unchecked after a search that finds no handler.
+	// maxSkipped bounds how many reads go unchecked after a search that finds no handler.
 	maxSkipped = 64
 
-	// thoroughRuns is how many times a subscriber's handler runs before sampling begins.
+	// thoroughRuns is how many times a handler runs before sampling begins.
 	thoroughRuns = 1000
 )
+
+var errWrite = errors.New("a handler's write needs the message's context, or a retry would repeat it; " +
+	"pass msg.Context() to every statement, and to BeginTx and Conn (in GORM, use db.WithContext), " +
+	"or use the real pool to write outside the event's transaction")
 
 // This state is global because a statement without the message's context has no other way to reach
 // its handler.
 var (
-	// findingsByGoroutine maps a goroutine ID to the [findings] of the handler running on that
-	// goroutine.
-	findingsByGoroutine sync.Map
-
-	// findingsCount is the number of entries in findingsByGoroutine. While it's zero, there's no
-	// need for the slow lookup of the goroutine ID.
-	findingsCount atomic.Int64
-
-	// runningHandlers counts the handlers being watched. While it's zero, no stacks are searched.
+	// runningHandlers counts the handlers being guarded. While it's zero, no stacks are searched.
 	runningHandlers atomic.Int64
 
 	// thoroughHandlers counts the running handlers that are within their first [thoroughRuns].
 	thoroughHandlers atomic.Int64
 
-	// skipsLeft is the number of statements to skip before the next search.
+	// skipsLeft is the number of reads to skip before the next search.
 	skipsLeft atomic.Int64
 )
 
@@ -59,34 +57,35 @@ type Pool interface {
 	Syntax() sqltext.Syntax
 }
 
-// operation is a kind of work that a handler did without the message's context: reading from a
-// pool, writing to a pool, or publishing a message.
-type operation struct {
-	// isMessage distinguishes a published message from a statement.
-	isMessage bool
+// Guard runs the handlers of one middleware. It's safe for concurrent use.
+type Guard struct {
+	// IsUnprotected reports whether a handler works outside its transaction on purpose.
+	IsUnprotected func(handler string) bool
 
-	// pool and isWrite describe a statement.
-	pool    Pool
-	isWrite bool
-
-	// miss is the mistake to report for a published message.
-	miss handlerctx.Miss
+	// handlers maps handler names to *readState.
+	handlers sync.Map
 }
 
-// findings maps each operation to the file and line where a run of a handler first performed it.
-type findings map[operation]string
-
-// Watcher watches the handlers of one subscriber. It's safe for concurrent use.
-type Watcher struct {
-	runs atomic.Int64
+// readState says how closely to watch a handler's reads.
+type readState struct {
+	runs       atomic.Int64
+	isReported atomic.Bool
 }
 
-// Watch runs handler, then calls report with the file and line of the work it did without the
-// message's context: statements on the pool that tx came from, writes to other pools, and published
-// messages. It reports them even if handler panics.
-func (w *Watcher) Watch(tx any, handler func(), report func(miss handlerctx.Miss, location string)) {
-	runs := w.runs.Add(1)
-	if runs <= thoroughRuns {
+// Run calls handler, whose context is c. If one of the handler's writes or messages was refused, Run
+// then fails the attempt, since the handler may have swallowed the error.
+func (g *Guard) Run(c *handlerctx.Context, handler func()) {
+	if c.IsUnprotected {
+		runMarked(markExempt, handler)
+		return
+	}
+
+	reads := g.readStateOf(c.Handler)
+	mark := markWrites
+	if !reads.isReported.Load() {
+		mark = markAll
+	}
+	if mark == markAll && reads.runs.Add(1) <= thoroughRuns {
 		thoroughHandlers.Add(1)
 		defer thoroughHandlers.Add(-1)
 	}
@@ -101,134 +100,129 @@ func (w *Watcher) Watch(tx any, handler func(), report func(miss handlerctx.Miss
 
 		found := takeFindings()
 		putFindings(outer)
-		reportFindings(found, tx, report)
+		if found != nil {
+			found.report(c, reads)
+		}
 	}()
 
-	runMarked(handler)
+	runMarked(mark, handler)
 }
 
-// NoteStatement checks a statement that's about to run directly on a pool, and reports whether it
-// found that a handler is running the statement. The result is also false if sampling skips the
-// search. The handler argument comes from the statement's context, and may be nil.
-func NoteStatement(handler *handlerctx.Context, pool Pool, text string) (isInHandler bool) {
-	if !handler.IsRunning() {
-		return noteByStack(func() operation {
-			return operation{pool: pool, isWrite: pool.Syntax().Effects(text).Writes}
-		})
+func (g *Guard) readStateOf(handler string) *readState {
+	state, ok := g.handlers.Load(handler)
+	if !ok {
+		state, _ = g.handlers.LoadOrStore(handler, &readState{})
 	}
+	return state.(*readState) //nolint:forcetypeassert // Nothing else is stored.
+}
 
-	if pool.Owns(handler.Tx) {
-		// The context is right, so the statement must be on a Conn or Tx that was first used
-		// without it.
-		handler.Tracer.TxMissed(handler, handlerctx.KeptConn)
-	} else if pool.Syntax().Effects(text).Writes {
-		handler.Tracer.TxMissed(handler, handlerctx.OtherStore)
+// AdmitStatement checks a statement that's about to run directly on a pool, and returns an error if
+// it's a write that a handler has sent without its context. ctx is the statement's context.
+func AdmitStatement(ctx context.Context, pool Pool, text string) error {
+	if runningHandlers.Load() == 0 || isDeliberate(ctx) {
+		return nil
 	}
-	return true
+	isWrite := pool.Syntax().Effects(text).Writes
+
+	handler := handlerctx.From(ctx)
+	switch {
+	case handler.IsRunning():
+		return admitWithContext(handler, pool, isWrite)
+	case isWrite:
+		return refuse(errWrite)
+	default:
+		sampleRead(pool)
+		return nil
+	}
 }
 
-// NoteMessage is like [NoteStatement], but for a message that the outbox doesn't store because the
-// message's context has no transaction.
-func NoteMessage(miss handlerctx.Miss) {
-	noteByStack(func() operation {
-		return operation{isMessage: true, miss: miss}
-	})
+// AdmitMessage checks a message that's about to leave without a transaction. If a handler is
+// publishing it, AdmitMessage returns cause with the handler's file and line.
+func AdmitMessage(ctx context.Context, cause error) error {
+	if runningHandlers.Load() == 0 || isDeliberate(ctx) || handlerctx.From(ctx) != nil {
+		return nil
+	}
+	return refuse(cause)
 }
 
-// RefuseMessage reports whether a handler is publishing a message that lacks the handler's context,
-// and if so records the refusal. Its result affects the caller, so it never relies on sampling.
-func RefuseMessage() bool {
-	return searchStack(func() operation {
-		return operation{isMessage: true, miss: handlerctx.RefusedWithoutContext}
-	})
-}
-
-// noteByStack calls searchStack for a sample of operations.
-func noteByStack(describe func() operation) (isInHandler bool) {
-	return takeSample() && searchStack(describe)
-}
-
-// searchStack searches the stack for a watched handler, and adds an operation to that handler's
-// findings. It calls describe only if it finds a handler, so that other statements aren't parsed.
-func searchStack(describe func() operation) (isInHandler bool) {
-	var buffer [maxDepth]uintptr
-	depth := runtime.Callers(skipToCaller, buffer[:])
-	callers := buffer[:depth]
-
-	if !slices.Contains(callers, markerPC) {
-		// With a fixed number, a regular workload could have the same statement skipped every time.
-		skipsLeft.Store(rand.Int64N(maxSkipped)) //nolint:gosec // Sampling doesn't need a secure source.
+// IsInHandler reports whether a handler is running the calling code. ctx is that code's context.
+func IsInHandler(ctx context.Context) bool {
+	if runningHandlers.Load() == 0 || isDeliberate(ctx) {
 		return false
 	}
-
-	addFinding(describe(), callers)
-	return true
+	return handlerctx.From(ctx).IsRunning() || innermostMark() != markNone
 }
 
-// takeSample counts an operation, and reports whether its stack should be searched.
-func takeSample() bool {
-	if runningHandlers.Load() == 0 {
-		return false
+// ContextOf returns the context that says whom a statement on a connection or transaction belongs to.
+// Such a statement often has no context of its own. begunWith may be nil.
+func ContextOf(statement, begunWith context.Context) context.Context {
+	if begunWith == nil || handlerctx.From(statement) != nil || isDeliberate(statement) {
+		return statement
 	}
-	if thoroughHandlers.Load() > 0 {
-		return true
-	}
-
-	remaining := skipsLeft.Add(-1)
-	return remaining < 0
+	return begunWith
 }
 
-// addFinding records where the current goroutine's handler performed op, if this is the first time.
-func addFinding(op operation, callers []uintptr) {
-	found := takeFindings()
-	if found == nil {
-		found = findings{}
-	}
-
-	if _, isKnown := found[op]; !isKnown {
-		// Without the copy, searchStack's buffer would escape to the heap on every search.
-		found[op] = userLocation(slices.Clone(callers))
-	}
-
-	putFindings(found)
+// isDeliberate reports whether the library has kept ctx out of a transaction. The handler on the
+// stack, if any, has then opened an outbox, or called another handler that has since committed.
+func isDeliberate(ctx context.Context) bool {
+	return handlerctx.HasScope(ctx, handlerctx.Committed) || handlerctx.HasScope(ctx, handlerctx.Library)
 }
 
-// takeFindings removes and returns the current goroutine's findings, or nil if it has none.
-func takeFindings() findings {
-	if findingsCount.Load() == 0 {
+// admitWithContext checks a statement that has its handler's context. It either uses another store's
+// pool, or a Conn or Tx that was first used without that context.
+func admitWithContext(handler *handlerctx.Context, pool Pool, isWrite bool) error {
+	if handler.IsUnprotected {
 		return nil
 	}
 
-	value, _ := findingsByGoroutine.LoadAndDelete(goroutineID())
-	found, ok := value.(findings)
-	if ok {
-		findingsCount.Add(-1)
+	isOwnPool := pool.Owns(handler.Tx)
+	switch {
+	case isOwnPool && isWrite:
+		err := refusal(errWrite)
+		_ = handlerctx.MarkRollback(handler, err) // It fails only if the handler has just returned.
+		return err
+	case isOwnPool:
+		handler.Tracer.TxMissed(handler, handlerctx.NoContext, "")
+	case isWrite:
+		handler.Tracer.TxMissed(handler, handlerctx.OtherStore, "")
 	}
-	return found
+	return nil
 }
 
-// putFindings stores the current goroutine's findings.
-func putFindings(found findings) {
-	if found == nil {
+// refuse returns an error if a handler is running the calling code, and fails that handler's attempt.
+func refuse(cause error) error {
+	if innermostMark() < markWrites {
+		return nil
+	}
+
+	err := refusal(cause)
+	updateFindings(func(found *findings) {
+		if found.refusal == nil {
+			found.refusal = err
+		}
+	})
+	return err
+}
+
+func refusal(cause error) error {
+	return fault.Incomplete(fmt.Errorf("%s: %w", CallerLocation(), cause))
+}
+
+// sampleRead adds a read to the findings if a handler is running it, unless sampling skips the search.
+func sampleRead(pool Pool) {
+	if thoroughHandlers.Load() == 0 && skipsLeft.Add(-1) >= 0 {
 		return
 	}
 
-	_, isReplaced := findingsByGoroutine.Swap(goroutineID(), found)
-	if !isReplaced {
-		findingsCount.Add(1)
+	if innermostMark() != markAll {
+		// With a fixed number, a regular workload could have the same statement skipped every time.
+		skipsLeft.Store(rand.Int64N(maxSkipped)) //nolint:gosec // Sampling doesn't need a secure source.
+		return
 	}
-}
 
-// reportFindings reports everything except reads from other pools, which are harmless.
-func reportFindings(found findings, tx any, report func(miss handlerctx.Miss, location string)) {
-	for op, location := range found {
-		switch {
-		case op.isMessage:
-			report(op.miss, location)
-		case op.pool.Owns(tx):
-			report(handlerctx.NoContext, location)
-		case op.isWrite:
-			report(handlerctx.OtherStore, location)
+	updateFindings(func(found *findings) {
+		if _, isKnown := found.reads[pool]; !isKnown {
+			found.reads[pool] = CallerLocation()
 		}
-	}
+	})
 }

@@ -1,0 +1,108 @@
+package handlertx
+
+import (
+	"context"
+	"slices"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
+)
+
+// namedSavepoint is a savepoint that the handler created with its own SQL, as GORM and pgx do for
+// nested transactions.
+type namedSavepoint struct {
+	name string
+
+	// owner is the [Savepoint] that it was created in, if any.
+	owner *Savepoint
+
+	// firstWrite is the index in [savepointStack.writes] of the first write that a rollback would
+	// undo.
+	firstWrite int
+
+	part part
+}
+
+// part is the work that the handler has done since it created a savepoint of either kind.
+type part struct {
+	*handlerctx.Savepoint
+
+	// writesBefore is the value of [savepointStack.possibleWrites] when the savepoint began.
+	writesBefore int
+}
+
+func (e *EventTx) beginPartLocked(ctx context.Context) part {
+	return part{Savepoint: e.handler.BeginSavepoint(ctx), writesBefore: e.savepoints.possibleWrites}
+}
+
+func (e *EventTx) endPartLocked(p part, isRolledBack bool) {
+	mayHaveWritten := e.savepoints.possibleWrites > p.writesBefore || e.usage.isExposed.Load()
+	p.End(isRolledBack && mayHaveWritten)
+}
+
+// trackNamedLocked applies one of stmt's SAVEPOINT, RELEASE and ROLLBACK TO commands.
+func (e *EventTx) trackNamedLocked(stmt statement, command sqltext.Savepoint) {
+	if command.Verb == "savepoint" {
+		e.addNamedLocked(stmt, namedSavepoint{
+			name:       command.Name,
+			owner:      stmt.source.Savepoint,
+			firstWrite: len(e.savepoints.writes),
+		})
+		return
+	}
+
+	i, ok := e.findNamedLocked(command.Name)
+	if !ok {
+		return
+	}
+	target := e.savepoints.named[i]
+	isRollback := command.Verb == "rollback"
+
+	// Both commands destroy any later savepoints.
+	for _, named := range e.savepoints.named[i:] {
+		e.endPartLocked(named.part, isRollback)
+	}
+	e.savepoints.named = e.savepoints.named[:i]
+	if !isRollback {
+		return
+	}
+
+	// ROLLBACK TO keeps the savepoint that it names.
+	e.addNamedLocked(stmt, target)
+
+	// Outside its own transactions, the handler means to undo whatever its repositories have written.
+	if target.owner != nil {
+		target.owner.noteUndoneWritesLocked(e.writersSinceLocked(target.firstWrite))
+	}
+}
+
+func (e *EventTx) addNamedLocked(stmt statement, named namedSavepoint) {
+	named.part = e.beginPartLocked(context.Background())
+
+	// A script may write after it has created the savepoint.
+	if stmt.effects.MayWrite || stmt.effects.MayCall {
+		named.part.writesBefore--
+	}
+	e.savepoints.named = append(e.savepoints.named, named)
+}
+
+// findNamedLocked looks up a savepoint. A name that has been reused refers to the newest one.
+func (e *EventTx) findNamedLocked(name string) (index int, ok bool) {
+	for i, named := range slices.Backward(e.savepoints.named) {
+		if named.name == name {
+			return i, true
+		}
+	}
+	return 0, false
+}
+
+// endNamedLocked ends the savepoints that the handler created inside s, which is ending.
+func (s *Savepoint) endNamedLocked() {
+	e := s.event
+	e.savepoints.named = slices.DeleteFunc(e.savepoints.named, func(named namedSavepoint) bool {
+		if named.owner == s {
+			e.endPartLocked(named.part, s.isRolledBack)
+		}
+		return named.owner == s
+	})
+}
