@@ -3,7 +3,6 @@ package sqlstoretest
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -62,43 +61,43 @@ func testIgnoredErrors(t *testing.T, d dbtest.Driver) {
 	for name, c := range map[string]struct {
 		drivers string
 		handler func(c careless)
-		// The event commits unless it has a failure. Without a report, the log must stay empty.
-		failure, report string
-		isGuessed       bool
+		// The event commits unless it has a failure. If it commits, the log must stay empty.
+		failure   string
+		isGuessed bool
 	}{
-		"DDL": {drivers: "MySQL", report: "TRUNCATE isn't allowed", handler: func(c careless) { c.exec("truncate effect") }},
-		"DDL, no context": {drivers: "MySQL", report: "TRUNCATE isn't allowed", handler: func(c careless) {
+		"DDL": {drivers: "MySQL", failure: "TRUNCATE isn't allowed", handler: func(c careless) { c.exec("truncate effect") }},
+		"DDL, no context": {drivers: "MySQL", failure: "TRUNCATE isn't allowed", handler: func(c careless) {
 			_, _ = c.ownTx().ExecContext(context.Background(), "truncate effect")
 		}},
-		"BEGIN as SQL":   {drivers: "SQLite", report: "within a transaction", handler: func(c careless) { c.exec("begin; " + write + "; commit") }},
-		"a higher level": {drivers: "PostgreSQL MySQL", report: "raise the subscriber's level", handler: func(c careless) { c.askFor(sql.LevelSerializable) }},
-		"a second level": {drivers: "PostgreSQL", isGuessed: true, report: "different isolation levels", handler: func(c careless) {
+		"BEGIN as SQL":   {drivers: "SQLite", failure: "isn't allowed", handler: func(c careless) { c.exec("begin; " + write + "; commit") }},
+		"a higher level": {drivers: "PostgreSQL MySQL", failure: "raise the subscriber's level", handler: func(c careless) { c.askFor(sql.LevelSerializable) }},
+		"a second level": {drivers: "PostgreSQL", isGuessed: true, failure: "different isolation levels", handler: func(c careless) {
 			c.askFor(0)
 			c.askFor(sql.LevelSerializable)
 		}},
-		"undone by others": {drivers: all, report: "overlapping transactions", handler: func(c careless) {
+		"undone by others": {drivers: all, failure: "overlapping transactions", handler: func(c careless) {
 			a, b := c.begin(write), c.begin(write)
 			_, _ = a.Rollback(), b.Commit()
 		}},
 
-		"a write beside a failed transaction": {drivers: aborting, report: "is aborted", handler: func(c careless) {
+		"a write beside a failed transaction": {drivers: aborting, failure: "is aborted", handler: func(c careless) {
 			tx := c.begin(wrong)
 			c.exec(write)
 			_ = tx.Rollback()
 		}},
-		"BeginTx beside a failed transaction": {drivers: aborting, report: "is aborted", handler: func(c careless) {
+		"BeginTx beside a failed transaction": {drivers: aborting, failure: "is aborted", handler: func(c careless) {
 			tx := c.begin(wrong)
 			c.askFor(0)
 			_ = tx.Rollback()
 		}},
-		"Commit beside a failed write": {drivers: aborting, report: "is aborted", handler: func(c careless) {
+		"Commit beside a failed write": {drivers: aborting, failure: "is aborted", handler: func(c careless) {
 			tx := c.begin(write)
 			c.exec(wrong)
 			_ = tx.Commit()
 		}},
 
 		"a failed statement": {drivers: aborting, failure: "ignored its error", handler: func(c careless) { c.exec(wrong) }},
-		"COMMIT and ROLLBACK as SQL": {drivers: all, failure: "must not end", handler: func(c careless) {
+		"COMMIT and ROLLBACK as SQL": {drivers: all, failure: "ROLLBACK isn't allowed", handler: func(c careless) {
 			c.exec("rollback")
 			c.exec("commit")
 		}},
@@ -142,16 +141,12 @@ func testIgnoredErrors(t *testing.T, d dbtest.Driver) {
 			}, idempotency.WithLogger(log.Logger()))("1")
 
 			committed := dbtest.SelectInt(t, s.Pool, "select count(*) from effect where name = 'event'")
-			switch {
-			case c.failure != "":
+			if c.failure != "" {
 				require.ErrorContains(t, err, c.failure)
 				require.Zero(t, committed)
 				return
-			case c.report != "":
-				require.Len(t, log.With("level=ERROR", string(logs.RefusedStatement), "event_id=1", c.report), 1)
-			default:
-				require.Empty(t, log.With("level=ERROR"))
 			}
+			require.Empty(t, log.With("level=ERROR"))
 			require.NoError(t, err)
 			require.Equal(t, 1, committed)
 		})
@@ -170,12 +165,13 @@ func testIgnoredErrorOfAKeptConn(t *testing.T, d dbtest.Driver) {
 		return nil
 	}, idempotency.WithLogger(log.Logger()))
 
-	require.NoError(t, errors.Join(deliver("1"), deliver("2")))
+	require.NoError(t, deliver("1"))
+	require.ErrorContains(t, deliver("2"), "belongs to another event")
 	_, err := conn.BeginTx(t.Context(), nil)
 
 	require.ErrorIs(t, err, idempotency.ErrTxEnded)
 	require.NoError(t, conn.Close())
-	require.Len(t, log.With("level=ERROR", string(logs.RefusedStatement), "event_id=2", "belongs to another event"), 1)
+	require.Equal(t, 1, dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_claim"))
 	require.Len(t, log.With("level=ERROR", string(logs.TooLate), "event_id=1"), 1)
 }
 
