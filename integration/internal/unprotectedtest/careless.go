@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -83,13 +82,10 @@ func testIgnoredInsertFailsTheAttempt(t *testing.T, d dbtest.Driver) {
 	p.sendToEach()
 
 	require.Zero(t, dbtest.SelectInt(t, p.db.Pool, read))
-	require.Len(t, p.out.Messages, handlers)
-	for range handlers {
-		require.Contains(t, (<-p.out.Messages).Metadata.Get(middleware.ReasonForPoisonedKey), "takes_nothing")
-	}
+	p.requireDeadLetters(handlers, "takes_nothing")
 }
 
-// A savepoint is part of the attempt. A transaction on the pool is not, so another attempt would repeat what the handler has committed there.
+// A savepoint is part of the attempt. A transaction on the pool is not, but its message is missing all the same.
 func testIgnoredInsertWithInTx(t *testing.T, d dbtest.Driver) {
 	p := newPublishing(t, d, idempotency.WithRetries(0))
 	p.add("savepoint", func(ctx context.Context) error {
@@ -106,66 +102,77 @@ func testIgnoredInsertWithInTx(t *testing.T, d dbtest.Driver) {
 	p.start()
 	dbtest.ExecuteAll(t, p.db.Pool, failInserts(d))
 
-	p.send("savepoint", 1)
-	require.Zero(t, dbtest.SelectInt(t, p.db.Pool, read))
+	p.sendToEach()
 
-	p.send("pool", 1)
-	require.Equal(t, 1, dbtest.SelectInt(t, p.db.Pool, read))
-	require.Len(t, p.log.With("level=ERROR", string(logs.RefusedMessage), "handler=pool"), 1)
+	require.Zero(t, dbtest.SelectInt(t, p.db.Pool, read))
+	p.requireDeadLetters(2, "takes_nothing")
 }
 
-func testIgnoredRefusalIsReported(t *testing.T, d dbtest.Driver) {
+func testIgnoredRefusalFailsTheAttempt(t *testing.T, d dbtest.Driver) {
 	p := newPublishing(t, d, idempotency.WithRetries(0))
-	refused := func(ctx context.Context, to message.Publisher) error {
-		return to.Publish("labels", message.NewMessageWithContext(ctx, "\xff", nil))
-	}
 	handlers := p.addCareless(func(ctx context.Context, to message.Publisher) error {
-		return errors.Join(refused(ctx, to), refused(ctx, to))
+		return to.Publish("labels", message.NewMessageWithContext(ctx, "\xff", nil))
 	})
-	p.add("careful", func(ctx context.Context) error { return refused(ctx, p.publisher) })
 	p.start()
 
 	p.sendToEach()
-	p.sendToEach()
 
-	require.Equal(t, 2*handlers, dbtest.SelectInt(t, p.db.Pool, read))
-	require.Len(t, p.log.With("level=ERROR", string(logs.RefusedMessage), "is not UTF-8", "event_id="), 2*handlers, "each event has one line")
-	require.Empty(t, p.log.With(string(logs.RefusedMessage), "handler=careful"), "its event has failed")
-	require.Contains(t, idempotency.WiringMistakes(), string(logs.RefusedMessage))
+	require.Zero(t, dbtest.SelectInt(t, p.db.Pool, read))
+	p.requireDeadLetters(handlers, "is not UTF-8")
 }
 
-func testOutboxReportsMessagesOutsideTheTx(t *testing.T, d dbtest.Driver) {
-	p, kept := newPublishing(t, d), make(chan context.Context, 1)
-	p.add("label", func(ctx context.Context) error {
-		kept <- ctx
-		_ = p.box.Publish("labels", message.NewMessage("without a context", nil))
-		return nil
+func testIgnoredMessageWithoutContext(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d, idempotency.WithRetries(0))
+	handlers := p.addCareless(func(_ context.Context, to message.Publisher) error {
+		return to.Publish("labels", message.NewMessage("label", nil))
 	})
+	p.start()
+
+	p.sendToEach()
+
+	require.Zero(t, dbtest.SelectInt(t, p.db.Pool, read))
+	p.requireWays(0, handlers)
+	p.requireDeadLetters(handlers, "unprotectedtest/careless.go:", "context")
+}
+
+func testOutboxReportsALateMessage(t *testing.T, d dbtest.Driver) {
+	p, kept := newPublishing(t, d), make(chan context.Context, 1)
+	p.add("label", func(ctx context.Context) error { kept <- ctx; return nil })
 	p.start()
 
 	p.send("label", 1)
 	_ = p.box.Publish("labels", message.NewMessageWithContext(<-kept, "too late", nil))
 
 	p.requireWays(0, 0)
-	for _, label := range []logs.Label{logs.RefusedWithoutContext, logs.TooLate} {
-		require.Len(t, p.log.With("level=ERROR", string(label), "event_id=1", "unprotectedtest/careless.go:"), 1, label)
-	}
+	require.Len(t, p.log.With("level=ERROR", string(logs.TooLate), "event_id=1", "unprotectedtest/careless.go:"), 1)
 }
 
-func testSameOutgoingIDIsReported(t *testing.T, d dbtest.Driver) {
-	p := newPublishing(t, d)
-	mirror := outboxtest.Open(t, p.db.Pool, outbox.WithName("mirror"))
-	reserved := func(ctx context.Context, role string) *message.Message {
-		msg := message.NewMessageWithContext(ctx, "", nil)
-		msg.Metadata.Set(idempotency.EventIDMetadata, idempotency.OutgoingID(ctx, role))
-		return msg
-	}
+func reserved(ctx context.Context, role string) *message.Message {
+	msg := message.NewMessageWithContext(ctx, "", nil)
+	msg.Metadata.Set(idempotency.EventIDMetadata, idempotency.OutgoingID(ctx, role))
+	return msg
+}
+
+func testSameOutgoingIDFailsTheAttempt(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d, idempotency.WithRetries(0))
 	p.addCareless(func(ctx context.Context, to message.Publisher) error {
 		return errors.Join(to.Publish("items", reserved(ctx, "bolt")), to.Publish("items", reserved(ctx, "bolt")))
 	})
 	p.AddHandler("returns", "returns", p.broker, "items", p.publisher, func(msg *message.Message) ([]*message.Message, error) {
 		return []*message.Message{reserved(msg.Context(), "bolt")}, p.publisher.Publish("items", reserved(msg.Context(), "bolt"))
 	})
+	p.start()
+
+	p.sendToEach()
+
+	require.Zero(t, dbtest.SelectInt(t, p.db.Pool, read))
+	p.requireWays(0, len(p.Handlers()))
+	p.requireDeadLetters(len(p.Handlers()), `topic "items" received two messages`, "OutgoingID")
+}
+
+func testSameOutgoingIDElsewhere(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d)
+	mirror := outboxtest.Open(t, p.db.Pool, outbox.WithName("mirror"))
 	attempts := 0
 	p.add("right", func(ctx context.Context) error {
 		err := errors.Join(
@@ -180,7 +187,6 @@ func testSameOutgoingIDIsReported(t *testing.T, d dbtest.Driver) {
 
 	p.sendToEach()
 
-	p.requireWays(4*2+1+3, 1)
-	require.Len(t, p.log.With("level=ERROR", string(logs.SameOutgoingID), "items", "event_id="), len(p.Handlers())-1)
-	require.Empty(t, p.log.With("level=ERROR", "handler=right"))
+	p.requireWays(3, 0)
+	require.Empty(t, p.log.With("level=ERROR"))
 }

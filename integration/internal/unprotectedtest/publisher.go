@@ -55,6 +55,19 @@ func (p publishing) requireWays(stored, straight int) {
 	require.Equal(p.t, [2]int{stored, straight}, [2]int{outboxtest.Backlog(p.t, p.box), len(p.out.Messages)})
 }
 
+// requireDeadLetters takes all the messages at the broker, and checks that they're n dead letters
+// whose reason contains the texts.
+func (p publishing) requireDeadLetters(n int, texts ...string) {
+	p.t.Helper()
+	require.Len(p.t, p.out.Messages, n)
+	for range n {
+		letter := (<-p.out.Messages).Metadata
+		for _, text := range texts {
+			require.Contains(p.t, letter.Get(middleware.ReasonForPoisonedKey), text, letter.Get(middleware.PoisonedHandlerKey))
+		}
+	}
+}
+
 func testPublisherStoresWhatCommits(t *testing.T, d dbtest.Driver) {
 	p := newPublishing(t, d)
 	bus, err := cqrs.NewEventBusWithConfig(p.publisher, cqrs.EventBusConfig{

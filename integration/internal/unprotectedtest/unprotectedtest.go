@@ -39,11 +39,13 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"PublisherReportsAMessageWithoutContext": testPublisherReportsAMessageWithoutContext,
 		"PublisherLosesNothingInASavepoint":      testPublisherLosesNothingInASavepoint,
 
-		"PublishWithAnEndedContext":         testPublishWithAnEndedContext,
-		"IgnoredInsertFailsTheAttempt":      testIgnoredInsertFailsTheAttempt,
-		"IgnoredRefusalIsReported":          testIgnoredRefusalIsReported,
-		"OutboxReportsMessagesOutsideTheTx": testOutboxReportsMessagesOutsideTheTx,
-		"SameOutgoingIDIsReported":          testSameOutgoingIDIsReported,
+		"PublishWithAnEndedContext":     testPublishWithAnEndedContext,
+		"IgnoredInsertFailsTheAttempt":  testIgnoredInsertFailsTheAttempt,
+		"IgnoredRefusalFailsTheAttempt": testIgnoredRefusalFailsTheAttempt,
+		"IgnoredMessageWithoutContext":  testIgnoredMessageWithoutContext,
+		"OutboxReportsALateMessage":     testOutboxReportsALateMessage,
+		"SameOutgoingIDFailsTheAttempt": testSameOutgoingIDFailsTheAttempt,
+		"SameOutgoingIDElsewhere":       testSameOutgoingIDElsewhere,
 
 		"RepublishedEventIsReported": testRepublishedEventIsReported,
 		"RelayIsNotReported":         testRelayIsNotReported,
