@@ -36,8 +36,7 @@ func TestEachWiringLabelIsPartOfAMessage(t *testing.T) {
 	labels := labelConstant.FindAllStringSubmatch(code, -1)
 	// The log lines for these labels are built from the constants, so they can't drift apart.
 	builtFromLabel := []string{
-		"UnknownIsolatedID", "UnknownRollbackID", "CompetingHandlers", "SharedSubscriber",
-		"SameOutgoingID", "RepublishedEvent", "RefusedMessage", "RefusedStatement",
+		"UnknownIsolatedID", "UnknownRollbackID", "CompetingHandlers", "SharedSubscriber", "RepublishedEvent",
 	}
 
 	var missing []string

@@ -131,20 +131,25 @@ func TestShutdownCommitsOnlyHandlersThatSucceed(t *testing.T) {
 	poisonQueue, err := middleware.PoisonQueue(refusingPublisher{t}, "orders.dead")
 	require.NoError(t, err)
 	router.AddMiddleware(poisonQueue)
-	written := make(chan error, 2)
-	for name, result := range map[string]error{"succeeds": nil, "fails": context.Canceled} {
+	ctx, interrupt := context.WithCancel(t.Context())
+	written := make(chan error, 3)
+	for name, finish := range map[string]func(context.Context) error{
+		"succeeds": func(context.Context) error { <-ctx.Done(); return nil },
+		"fails":    func(own context.Context) error { <-own.Done(); return own.Err() },
+		"swallows": func(own context.Context) error { <-own.Done(); return nil },
+	} {
 		router.AddConsumerHandler(name, "orders", broker, func(msg *message.Message) error {
 			_, err := store.DB().Exec(msg.Context(), "insert into label values ($1)", name)
 			written <- err
-			<-msg.Context().Done()
-			return result
+			return finish(msg.Context())
 		})
 	}
 	require.NoError(t, broker.Publish("orders", message.NewMessage("1", nil)))
-	ctx, interrupt := context.WithCancel(t.Context())
 	stopped := make(chan error, 1)
 	go func() { stopped <- router.Run(ctx) }()
-	require.NoError(t, errors.Join(await.Receive(t, written), await.Receive(t, written)))
+	for range cap(written) {
+		require.NoError(t, await.Receive(t, written))
+	}
 
 	interrupt()
 
@@ -160,14 +165,24 @@ func TestHandlerWithoutCancelFinishesAfterTheGracePeriod(t *testing.T) {
 	require.NoError(t, broker.Publish("orders", message.NewMessage("1", nil)))
 	running, stop := context.WithCancel(t.Context())
 	defer stop()
-	db, err := protect(running, router, pool, "create-label")
+	db, err := protect(running, router, pool, "create-label", "watch")
 	require.NoError(t, err)
+
+	// Waiting for its own context would count as an interruption, so the handler waits for another's.
+	isWatching, graceOver := make(chan struct{}), make(chan struct{})
+	router.AddConsumerHandler("watch", "orders", broker, func(msg *message.Message) error {
+		close(isWatching)
+		<-msg.Context().Done()
+		close(graceOver)
+		return msg.Context().Err()
+	})
 
 	var labelsBeforeCommit string
 	router.AddConsumerHandler("create-label", "orders", broker, func(msg *message.Message) error {
 		ctx := context.WithoutCancel(msg.Context())
+		<-isWatching
 		stop()
-		<-msg.Context().Done()
+		<-graceOver
 
 		_, err := db.Exec(ctx, "insert into label (order_id) values ('O-104')")
 		labelsBeforeCommit = query(t, pool, countLabels)

@@ -207,6 +207,29 @@ func TestAckedCommandErrorLeavesNoWrite(t *testing.T) {
 	require.Equal(t, "2", query(t, pool, "select count(*)::text from idempotency_claim"))
 }
 
+func TestRejectedCommandLosesItsCallback(t *testing.T) {
+	t.Parallel()
+	pool := newPool(t, "create table account (name text primary key)")
+	errRejected := errors.New("rejected")
+	var cached []string
+
+	err := newProcess(t, pool, func(ctx context.Context, db postgres.Pool, _ Order) error {
+		for name, result := range map[string]error{"ann": nil, "bob": errRejected} {
+			err := allOrNothing(ctx, db, func() error {
+				_, err := db.Exec(ctx, "insert into account values ($1)", name)
+				cache := func(context.Context) error { cached = append(cached, name); return nil }
+				return errors.Join(err, idempotency.AfterCommit(ctx, cache), result)
+			})
+			require.ErrorIs(t, err, result)
+		}
+		return nil
+	})("1", "{}")
+
+	require.NoError(t, err)
+	require.Equal(t, "ann", query(t, pool, "select string_agg(name, ' ') from account"))
+	require.Equal(t, []string{"ann"}, cached)
+}
+
 func TestInterruptedCommandLeavesNothing(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, "create table account (name text primary key)")

@@ -7,12 +7,18 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/components/cqrs"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 type managedTx struct{}
@@ -20,7 +26,7 @@ type managedTx struct{}
 // The connection breaks between the handler and the commit of the user's middleware.
 func TestTransactionMiddlewareLosesNoEventInTheRightPlace(t *testing.T) {
 	t.Parallel()
-	for place, labels := range map[string]string{"Router": "0", "Function": "1", "CQRS": "1"} {
+	for place, labels := range map[string]string{"RouterOnThePool": "0", "Function": "1", "CQRS": "1"} {
 		t.Run(place, func(t *testing.T) {
 			t.Parallel()
 			pool, router, broker := newPool(t, labelTable), newPlainRouter(t), newBlockingBroker()
@@ -43,7 +49,8 @@ func TestTransactionMiddlewareLosesNoEventInTheRightPlace(t *testing.T) {
 			}
 			handle := func(msg *message.Message) error { return create(msg.Context(), nil) }
 			switch place {
-			case "Router":
+			case "RouterOnThePool":
+				db = pool
 				router.AddMiddleware(inTx)
 				router.AddConsumerHandler("create-label", "orders", broker, handle)
 			case "Function":
@@ -64,6 +71,31 @@ func TestTransactionMiddlewareLosesNoEventInTheRightPlace(t *testing.T) {
 			require.Equal(t, labels, query(t, pool, countLabels))
 		})
 	}
+}
+
+func TestTransactionMiddlewareOnTheStoreHoldsMessages(t *testing.T) {
+	t.Parallel()
+	pool, router, subscriber := newPool(t, labelTable), newPlainRouter(t), make(feedSubscriber, 1)
+	store, err := postgres.Open(t.Context(), pool)
+	require.NoError(t, err)
+	idem, err := idempotency.New(store, idempotency.WithMaxHold(time.Second), idempotency.WithLogger(watermill.NopLogger{}))
+	require.NoError(t, err)
+	idem.Install(router)
+	router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+		return func(msg *message.Message) ([]*message.Message, error) {
+			return nil, pgx.BeginFunc(msg.Context(), store.DB(), func(pgx.Tx) error {
+				_, err := next(msg)
+				return err
+			})
+		}
+	})
+	router.AddConsumerHandler("create-label", "orders", subscriber, func(*message.Message) error { return nil })
+	run(t, router)
+
+	msg := await.Receive(t, subscriber).send("O-104")
+
+	await.Receive(t, msg.Nacked())
+	require.Equal(t, "0", query(t, pool, "select count(*)::text from idempotency_claim"))
 }
 
 func TestEachOfTwoDatabasesGetsOneWrite(t *testing.T) {
