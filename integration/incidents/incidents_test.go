@@ -54,6 +54,10 @@ var incidents = map[string]incident{
 		alerts: "ParkedLong", problems: counts{"parked-long": 1}, log: "409 Conflict",
 		repair: acceptPayments,
 	},
+	"HandlerWritesWithoutItsContext": {
+		begin: deploy(reckless, 1), minutes: 32, metrics: sums{`waits_for="retry"`: 1},
+		alerts: "ParkedLong", problems: counts{"parked-long": 1}, log: "write needs the message's context",
+	},
 	"ParkedEventLosesItsHandler": {
 		begin: abandonParkedEvent, minutes: 16, metrics: sums{"parked_events": 1, "parking_served": 2},
 		alerts: "ParkedUnserved", problems: counts{"parked-unserved": 1}, log: "the subscriber ID is new",
@@ -165,7 +169,7 @@ var incidents = map[string]incident{
 		release: impatient, begin: keepReturning, isSlow: true,
 		alerts: "Returned", statusCannotKnow: isInMemory, log: "the call was not executed",
 	},
-	"HandlerWritesOutsideItsTransaction": {
+	"HandlerReadsOutsideItsTransaction": {
 		begin: deploy(careless, 1), minutes: 2, metrics: sums{"wiring_mistake": 1},
 		alerts: "WiringMistake", statusCannotKnow: isInTheService, log: "statement ran without the message's context",
 	},

@@ -65,7 +65,8 @@ const (
 	renamed   release = "renamed"   // The handler of labels has another name.
 	moved     release = "moved"     // The store has WithSchema.
 
-	careless    release = "careless"    // A query lacks the message's context.
+	careless    release = "careless"    // A read lacks the message's context.
+	reckless    release = "reckless"    // A write lacks the message's context.
 	cramped     release = "cramped"     // Parking has room for one event.
 	pausable    release = "pausable"    // The middleware has WithPause.
 	unparked    release = "unparked"    // It has Watermill's Retry and PoisonQueue instead of parking.
@@ -244,12 +245,17 @@ func (s service) writeHistory(msgs []*message.Message) error {
 	return s.insert(msgs[0].Context(), "history", ids...)
 }
 
-//nolint:contextcheck // The careless release drops the context on purpose.
+//nolint:contextcheck // Two releases drop the context on purpose.
 func (s service) insert(ctx context.Context, table string, ids ...string) error {
 	if s.release == broken {
 		table += "_v2"
 	}
 	if s.release == careless && table == "label" {
+		if _, err := s.db.Exec(context.Background(), "select from label limit 1"); err != nil {
+			return err
+		}
+	}
+	if s.release == reckless && table == "label" {
 		ctx = context.Background()
 	}
 	_, err := s.db.Exec(ctx, "insert into "+table+" (event_id) select unnest($1::text[])", ids)

@@ -96,7 +96,7 @@ func TestPrometheus(t *testing.T) {
 		`ALERTS{alertname="IdempotencyRetentionTooShort", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyUnpublished", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyUncertainCall"}`,
-		`ALERTS{alertname="IdempotencyWiringMistake", alertstate="firing", mistake="Install has no effect after router.Run"}`,
+		`ALERTS{alertname="IdempotencyWiringMistake", alertstate="firing", mistake="one observer has replaced another, which gets no results"}`,
 	} {
 		p.await(t, query)
 	}
@@ -164,7 +164,8 @@ func startService(t *testing.T, network *nettest.Network) *service {
 
 	logger := watermill.NopLogger{}
 	s.broker = gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, logger)
-	idem, err := idempotency.New(open(), s.observer, idempotency.WithRetries(1), idempotency.WithLogger(logger))
+	// The second observer is a mistake that's logged once, before the first scrape.
+	idem, err := idempotency.New(open(), s.observer, s.observer, idempotency.WithRetries(1), idempotency.WithLogger(logger))
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{}, logger)
 	require.NoError(t, err)
@@ -179,8 +180,6 @@ func startService(t *testing.T, network *nettest.Network) *service {
 		return []*message.Message{message.NewMessage(watermill.NewUUID(), nil)}, nil
 	})
 	run(t, router)
-	// This mistake is logged once, before the first scrape.
-	idem.Install(router)
 	return s
 }
 
