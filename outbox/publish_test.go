@@ -75,19 +75,19 @@ func TestPublishNeedsATransaction(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	var late *message.Message
-	require.NoError(t, s.handle(t, func(ctx context.Context) error {
+	require.ErrorIs(t, s.handle(t, func(ctx context.Context) error {
 		late = label(ctx, "")
 
 		err := s.Publish("labels", label(ctx, ""), label(t.Context(), "")) //nolint:contextcheck // this is the mistake
 
 		require.ErrorIs(t, err, idempotency.ErrNoTx)
 		return nil
-	}))
+	}), idempotency.ErrNoTx)
 	inMemory := &service{store: idempotencytest.NewMemStore()}
-	require.NoError(t, inMemory.handle(t, func(ctx context.Context) error {
+	require.ErrorIs(t, inMemory.handle(t, func(ctx context.Context) error {
 		require.ErrorIs(t, s.Publish("labels", label(ctx, "")), idempotency.ErrNoTx)
 		return nil
-	}))
+	}), idempotency.ErrNoTx)
 
 	withoutContext := s.Publish("labels", message.NewMessage("1", nil))
 	require.ErrorIs(t, withoutContext, idempotency.ErrNoTx)
@@ -123,20 +123,22 @@ func TestPublishRefusesMessagesBeforeTheDatabaseDoes(t *testing.T) {
 		"name of metadata is not UTF-8":  {"labels", "1", message.Metadata{"\xff": ""}},
 		"value of metadata is not UTF-8": {"labels", "1", message.Metadata{"source": "\xff"}},
 	} {
+		var refusal error
 		err := s.handle(t, func(ctx context.Context) error {
 			invalid := message.NewMessageWithContext(ctx, test.uuid, nil)
 			invalid.Metadata = test.metadata
 
-			require.Error(t, s.Publish(test.topic, label(ctx, ""), invalid), name)
+			refusal = s.Publish(test.topic, label(ctx, ""), invalid)
 
 			tx, err := idempotency.TxFromContext[pgx.Tx](ctx)
-			if err != nil {
-				return err
-			}
+			require.NoError(t, err)
 			_, err = tx.Exec(ctx, "select 1")
-			return err
+			require.NoError(t, err, "%s: the transaction is aborted", name)
+			return nil
 		})
-		require.NoError(t, err, "%s: the transaction is aborted", name)
+
+		require.Error(t, refusal, name)
+		require.ErrorIs(t, err, refusal, name)
 	}
 	require.Zero(t, s.waiting(t))
 }

@@ -329,7 +329,6 @@ func TestEndedDeliveryWakesNobody(t *testing.T) {
 
 		_, err = idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
 			end()
-			<-msg.Context().Done()
 			return nil, s.Publish("labels", label(msg.Context(), ""))
 		})(message.NewMessageWithContext(ctx, "1", nil))
 
