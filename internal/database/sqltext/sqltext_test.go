@@ -9,7 +9,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
-func TestCommits(t *testing.T) {
+func TestImplicitCommitsAreForbiddenOnMySQL(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
 		"set a = 0;Truncate t; set a = 1":            "TRUNCATE",
@@ -23,8 +23,117 @@ func TestCommits(t *testing.T) {
 		"create or replace temporary table t (n)":    "",
 		"drop prepare p":                             "",
 	} {
-		require.Equal(t, want, sqltext.MySQL.Effects(text).Commits, text)
+		require.Equal(t, want, sqltext.MySQL.Effects(text).Forbidden, text)
 	}
+}
+
+func TestEndingTheTransactionIsForbidden(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"commit":                               "COMMIT",
+		"Commit Work;":                         "COMMIT",
+		"commit and chain":                     "COMMIT",
+		"delete from t; commit; delete from u": "COMMIT",
+		"/* a */ -- b\ncommit":                 "COMMIT",
+		"rollback":                             "ROLLBACK",
+		"rollback and chain":                   "ROLLBACK",
+		"rollback -- to a":                     "ROLLBACK",
+
+		"rollback to a":                       "",
+		"rollback work to savepoint a":        "",
+		"savepoint a; release savepoint a":    "",
+		"select 'a; commit', 'b''; rollback'": "",
+		`select 1 as "; commit"`:              "",
+		"select 1 -- ; commit":                "",
+		"select 1 /* ; commit; */":            "",
+		"update t set commit = 1":             "",
+		"select case when a then 1 end":       "",
+		sqltext.Unknown:                       "",
+	} {
+		for _, syntax := range []sqltext.Syntax{sqltext.PostgreSQL, sqltext.MySQL, sqltext.SQLite} {
+			require.Equal(t, want, syntax.Effects(text).Forbidden, "%q in syntax %d", text, syntax)
+		}
+	}
+}
+
+func TestForbiddenDependsOnTheSyntax(t *testing.T) {
+	t.Parallel()
+	for syntax, texts := range map[sqltext.Syntax]map[string]string{
+		sqltext.PostgreSQL: {
+			"end":                     "END",
+			"abort":                   "ABORT",
+			"prepare transaction 'a'": "PREPARE",
+
+			"begin":                                      "",
+			"prepare p as select 1":                      "",
+			"do $$ begin null; end $$":                   "",
+			"select $a$; commit $a$":                     "",
+			`select E'\'; commit'`:                       "",
+			"create temp table t (n int) on commit drop": "",
+		},
+		sqltext.SQLite: {
+			"end transaction": "END",
+			"begin immediate": "BEGIN",
+			"vacuum":          "VACUUM",
+
+			"select 1 as [; commit]":               "",
+			"insert or rollback into t values (1)": "",
+			"insert or abort into t values (1)":    "",
+		},
+		sqltext.MySQL: {
+			"if a then select 1; end if": "",
+			"select 1 # ; commit":        "",
+		},
+	} {
+		for text, want := range texts {
+			require.Equal(t, want, syntax.Effects(text).Forbidden, text)
+		}
+	}
+}
+
+func TestEndOfABodyIsNotACommit(t *testing.T) {
+	t.Parallel()
+	for syntax, texts := range map[sqltext.Syntax][]string{
+		sqltext.SQLite: {
+			"create trigger a after insert on t begin delete from u; end",
+			"CREATE TEMP TRIGGER a AFTER INSERT ON t BEGIN delete from u; delete from v; /* done */ END",
+			"create trigger a after insert on t when case when 1 then 1 end begin select case when 1 then 2 end; select 1; end",
+			"create trigger a before insert on t begin select raise(rollback, '; end'); end",
+		},
+		sqltext.PostgreSQL: {
+			"create function f() returns int begin atomic select 1; end",
+			"create or replace procedure p() language sql BEGIN ATOMIC delete from t; select case when true then 1 end; END",
+			"create procedure p() begin atomic end",
+			"create function f() returns void language plpgsql as $$ begin null; end $$",
+			"create trigger a after insert on t execute function f()",
+		},
+	} {
+		for _, text := range texts {
+			effects := syntax.Effects(text + ";\n" + text + ";")
+			require.Empty(t, effects.Forbidden, text)
+			require.False(t, effects.MayEnd, text)
+
+			require.Equal(t, "create", syntax.Effects(text).Verb, text)
+			require.Equal(t, "END", syntax.Effects(text+"; end").Forbidden, text)
+			require.Equal(t, "COMMIT", syntax.Effects(text+"; commit").Forbidden, text)
+		}
+	}
+}
+
+func TestUnreadableTextMayDoAnything(t *testing.T) {
+	t.Parallel()
+	for _, text := range []string{sqltext.Unknown, "create table t (trigger, begin); commit"} {
+		effects := sqltext.SQLite.Effects(text)
+
+		require.True(t, effects.MayEnd, text)
+		require.True(t, effects.MayWrite, text)
+	}
+}
+
+func TestDoWritesOnlyOnPostgreSQL(t *testing.T) {
+	t.Parallel()
+	require.True(t, sqltext.PostgreSQL.Effects("do $$ begin delete from t; end $$").Writes)
+	require.False(t, sqltext.MySQL.Effects("do release_lock('a')").Writes)
 }
 
 func TestMayEnd(t *testing.T) {
@@ -119,6 +228,7 @@ func FuzzEffects(f *testing.F) {
 			require.True(t, syntax.Effects("commit;"+text).MayEnd)
 			require.Equal(t, sqltext.Effects{Verb: "select"}, syntax.Effects(quoted))
 			require.True(t, syntax.Effects(quoted+"; commit").MayEnd)
+			require.Equal(t, "COMMIT", syntax.Effects(quoted+"; commit").Forbidden)
 		}
 	})
 }

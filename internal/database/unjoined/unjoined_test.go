@@ -1,9 +1,12 @@
 package unjoined_test
 
 import (
+	"context"
+	"errors"
 	"sync"
 	"testing"
 
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
@@ -11,80 +14,257 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
-type pool struct{}
+const (
+	read  = "select 1"
+	write = "delete from label"
 
-func (pool) Owns(any) bool          { return true }
+	// refused matches the error of a write in this file.
+	refused = `unjoined_test\.go:\d+: a handler's write needs the message's context`
+)
+
+var errNoTx = errors.New("no transaction")
+
+type pool struct{ isOther bool }
+
+func (p pool) Owns(any) bool        { return !p.isOther }
 func (pool) Syntax() sqltext.Syntax { return sqltext.PostgreSQL }
 
-// seasoned returns a watcher that lets statements pass unchecked.
-func seasoned() *unjoined.Watcher {
-	w := &unjoined.Watcher{}
+// tracer collects what would be logged.
+type tracer struct {
+	handlerctx.Tracer
+	misses []handlerctx.Miss
+}
+
+func (t *tracer) TxMissed(_ *handlerctx.Context, miss handlerctx.Miss, _ string) {
+	t.misses = append(t.misses, miss)
+}
+
+// handler is a guarded handler that swallows every error.
+type handler struct {
+	tracer
+	guard         unjoined.Guard
+	isUnprotected bool
+}
+
+// seasoned returns a handler whose reads are sampled.
+func seasoned() *handler {
+	h := &handler{}
 	for range 1000 {
-		w.Watch(nil, func() {}, nil)
+		_ = h.run(func(context.Context) {})
 	}
-	return w
+	return h
 }
 
-func TestWatchBesideOtherStatements(t *testing.T) {
+// run returns the reason why the attempt fails, if any.
+func (h *handler) run(fn func(ctx context.Context)) error {
+	c := &handlerctx.Context{Context: context.Background(), Tracer: &h.tracer, IsUnprotected: h.isUnprotected}
+	c.Msg = message.NewMessageWithContext(c, "1", nil)
+	h.guard.Run(c, func() { fn(c) })
+	return c.Complete()
+}
+
+// send sends a statement without a handler's context.
+func send(text string) error {
+	return unjoined.AdmitStatement(context.Background(), pool{}, text)
+}
+
+func publish() error {
+	return unjoined.AdmitMessage(context.Background(), errNoTx)
+}
+
+// beside calls fn on another goroutine.
+func beside(fn func() error) (err error) {
+	var job sync.WaitGroup
+	job.Go(func() { err = fn() })
+	job.Wait()
+	return err
+}
+
+func atDepth(depth int, fn func() error) error {
+	if depth == 0 {
+		return fn()
+	}
+	return atDepth(depth-1, fn)
+}
+
+func TestWriteIsRefusedAtAnyDepth(t *testing.T) {
 	t.Parallel()
-	reports := func(w *unjoined.Watcher, runs int) (n int) {
-		for range runs {
-			w.Watch(nil, func() {
-				var job sync.WaitGroup
-				job.Go(func() { noteAt(0) })
-				job.Wait()
-				noteAt(0)
-			}, func(handlerctx.Miss, string) { n++ })
-		}
-		return n
+	h := &handler{}
+
+	// The stack is read in chunks, so the handler's frame has to be found on either side of a boundary.
+	for depth := range 600 {
+		err := h.run(func(context.Context) {
+			require.Regexp(t, refused, atDepth(depth, func() error { return send(write) }), depth)
+		})
+
+		require.Regexp(t, refused, err, depth)
 	}
 
-	require.Equal(t, 100, reports(&unjoined.Watcher{}, 100))
-	sampled := reports(seasoned(), 5000)
-	require.Positive(t, sampled)
-	require.Less(t, sampled, 2500)
+	require.NoError(t, h.run(func(context.Context) {
+		require.NoError(t, beside(func() error { return atDepth(600, func() error { return send(write) }) }))
+	}))
 }
 
-// This test isn't parallel, because another test's watcher would make every operation a sample.
-func TestRefusalDoesNotDependOnSampling(t *testing.T) {
-	w := seasoned()
+func TestFirstRefusalFailsTheAttempt(t *testing.T) {
+	t.Parallel()
+	h := &handler{}
+
+	err := h.run(func(context.Context) {
+		require.ErrorIs(t, publish(), errNoTx)
+		require.Error(t, send(write))
+	})
+
+	require.ErrorIs(t, err, errNoTx)
+	require.NoError(t, h.run(func(context.Context) {}), "the next run isn't blamed")
+}
+
+func TestPanicLeavesNothingBehind(t *testing.T) {
+	t.Parallel()
+	h := &handler{}
+
+	require.Panics(t, func() { _ = h.run(func(context.Context) { _ = send(write); panic("boom") }) })
+
+	require.NoError(t, send(write))
+	require.NoError(t, h.run(func(context.Context) {}))
+}
+
+func TestOnlyTheInnermostHandlerIsBlamed(t *testing.T) {
+	t.Parallel()
+	outer, inner, unprotected := &handler{}, &handler{}, &handler{isUnprotected: true}
+
+	require.NoError(t, outer.run(func(context.Context) {
+		require.Error(t, inner.run(func(context.Context) { _ = send(write) }))
+		require.NoError(t, unprotected.run(func(context.Context) { require.NoError(t, errors.Join(send(write), publish())) }))
+	}))
+	require.Error(t, outer.run(func(context.Context) {
+		_ = send(write)
+		require.NoError(t, inner.run(func(context.Context) {}))
+	}))
+	require.NoError(t, unprotected.run(func(context.Context) {
+		require.Error(t, inner.run(func(context.Context) { _ = send(write) }))
+	}))
+}
+
+func TestLibrarysOwnWritesAreAdmitted(t *testing.T) {
+	t.Parallel()
+
+	require.NoError(t, new(handler).run(func(context.Context) {
+		for _, ctx := range []context.Context{
+			handlerctx.WithScope(t.Context(), handlerctx.Library),
+			handlerctx.WithScope(t.Context(), handlerctx.Committed),
+		} {
+			require.NoError(t, unjoined.AdmitStatement(ctx, pool{}, write))
+			require.NoError(t, unjoined.AdmitMessage(ctx, errNoTx))
+		}
+	}))
+}
+
+// Such a statement uses a connection that was opened without the context, or another store.
+func TestStatementWithTheContext(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		pool      pool
+		text      string
+		isRefused bool
+		misses    []handlerctx.Miss
+	}{
+		"write":                   {text: write, isRefused: true},
+		"read":                    {text: read, misses: []handlerctx.Miss{handlerctx.NoContext}},
+		"write to another store":  {pool: pool{isOther: true}, text: write, misses: []handlerctx.Miss{handlerctx.OtherStore}},
+		"read from another store": {pool: pool{isOther: true}, text: read},
+	} {
+		h := &handler{}
+
+		err := h.run(func(ctx context.Context) {
+			err := beside(func() error { return unjoined.AdmitStatement(ctx, c.pool, c.text) })
+			require.Equal(t, c.isRefused, err != nil, name)
+		})
+
+		require.Equal(t, c.isRefused, err != nil, name)
+		require.Equal(t, c.misses, h.misses, name)
+	}
+}
+
+func TestReadIsReportedOnce(t *testing.T) {
+	t.Parallel()
+	h := &handler{}
+
+	for range 3 {
+		require.NoError(t, h.run(func(context.Context) { require.NoError(t, errors.Join(send(read), send(read))) }))
+	}
+
+	require.Equal(t, []handlerctx.Miss{handlerctx.NoContext}, h.misses)
+	require.Regexp(t, refused, h.run(func(context.Context) { _ = send(write) }), "writes are still watched")
+}
+
+// readBesideAJob reads after a search that finds no handler, which makes the sampling skip reads.
+func readBesideAJob(context.Context) {
+	_ = beside(func() error { return send(read) })
+	_ = send(read)
+}
+
+func TestNewHandlersReadIsNeverSkipped(t *testing.T) {
+	t.Parallel()
+	for range 100 {
+		h := &handler{}
+
+		require.NoError(t, h.run(readBesideAJob))
+
+		require.Len(t, h.misses, 1)
+	}
+}
+
+// This test isn't parallel, because another test's handler would make every read a sample.
+func TestSeasonedHandlersReadsAreSampled(t *testing.T) {
+	const handlers = 20
+	runs := 0
+
+	for range handlers {
+		for h := seasoned(); len(h.misses) == 0; runs++ {
+			require.NoError(t, h.run(readBesideAJob))
+			require.Less(t, runs, 100_000, "the read is never found")
+		}
+	}
+
+	require.Greater(t, runs, 2*handlers)
+}
+
+// This test isn't parallel, because another test's handler would make every read a sample.
+func TestSamplingNeverSkipsAWrite(t *testing.T) {
+	h := seasoned()
 
 	for range 200 {
-		w.Watch(nil, func() {
-			// A search that finds no handler makes the sampling skip the next operations.
-			isJobRefused := make(chan bool)
-			go func() { isJobRefused <- unjoined.RefuseMessage() }()
+		for _, work := range []func() error{func() error { return send(write) }, publish} {
+			err := h.run(func(context.Context) {
+				require.NoError(t, beside(func() error { return errors.Join(work(), send(read)) }))
+				require.Error(t, work())
+			})
 
-			require.False(t, <-isJobRefused)
-			require.True(t, unjoined.RefuseMessage())
-		}, func(miss handlerctx.Miss, _ string) {
-			require.Equal(t, handlerctx.RefusedWithoutContext, miss)
+			require.Error(t, err)
+		}
+	}
+}
+
+// BenchmarkRun measures the cost for a correct handler.
+func BenchmarkRun(b *testing.B) {
+	h, c := seasoned(), &handlerctx.Context{Context: b.Context()}
+	for b.Loop() {
+		h.guard.Run(c, func() {})
+	}
+}
+
+// BenchmarkAdmitStatement measures the cost for a statement that is 30 calls deep, while a handler
+// runs in another goroutine.
+func BenchmarkAdmitStatement(b *testing.B) {
+	started := make(chan struct{})
+	go func() { _ = seasoned().run(func(context.Context) { close(started); <-b.Context().Done() }) }()
+	<-started
+
+	for name, text := range map[string]string{"read": read, "write": write} {
+		b.Run(name, func(b *testing.B) {
+			for b.Loop() {
+				_ = atDepth(30, func() error { return send(text) })
+			}
 		})
 	}
-}
-
-// BenchmarkWatch measures the cost for a correct handler.
-func BenchmarkWatch(b *testing.B) {
-	w := seasoned()
-	for b.Loop() {
-		w.Watch(nil, func() {}, nil)
-	}
-}
-
-// BenchmarkNote measures the cost for a statement that is 30 calls deep, while a handler runs in another goroutine.
-func BenchmarkNote(b *testing.B) {
-	started := make(chan struct{})
-	go seasoned().Watch(nil, func() { close(started); <-b.Context().Done() }, nil)
-	<-started
-	for b.Loop() {
-		noteAt(30)
-	}
-}
-
-func noteAt(depth int) {
-	if depth == 0 {
-		unjoined.NoteStatement(nil, pool{}, "select 1")
-		return
-	}
-	noteAt(depth - 1)
 }
