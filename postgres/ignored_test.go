@@ -69,10 +69,11 @@ func TestIgnoredErrors(t *testing.T) {
 		b.requireEffects(t, map[string]int{})
 	})
 
-	t.Run("BesideAFailedTransactionAreReported", func(t *testing.T) {
+	t.Run("BesideAFailedTransactionFailTheAttempt", func(t *testing.T) {
 		t.Parallel()
 		b := open(t, pgtest.Config(t, 2))
-		deliver, log := careless(t, b, func(ctx context.Context, _ pgx.Tx) {
+		deliver, _ := careless(t, b, func(ctx context.Context, tx pgx.Tx) {
+			require.NoError(t, b.write(ctx, tx, "label"))
 			_ = pgx.BeginFunc(ctx, b.DB(), func(tx pgx.Tx) error {
 				_, err := tx.Exec(ctx, "select 1/0")
 				_ = b.writeAll(ctx, b.DB())
@@ -80,25 +81,28 @@ func TestIgnoredErrors(t *testing.T) {
 			})
 		})
 
-		require.NoError(t, deliver(message.NewMessage("1", nil)))
+		require.ErrorContains(t, deliver(message.NewMessage("1", nil)), "the handler went on without it")
 
-		require.Len(t, log.With("level=ERROR", string(logs.RefusedStatement), "event_id=1"), 1)
-		require.Contains(t, idempotency.WiringMistakes(), string(logs.RefusedStatement))
+		b.requireEffects(t, map[string]int{})
 	})
 
-	t.Run("OfABatchNameAllItsEvents", func(t *testing.T) {
+	t.Run("OfABatchFailAllItsEvents", func(t *testing.T) {
 		t.Parallel()
-		b, log := open(t, pgtest.Config(t, 2)), &logtest.Log{}
+		b := open(t, pgtest.Config(t, 2))
 		store, err := postgres.New(t.Context(), b.pool, postgres.WithSchema(b.schema), postgres.WithIsolation(pgx.ReadCommitted))
 		require.NoError(t, err)
-		ctx := logs.NewContext(t.Context(), log.Logger())
+		ctx := t.Context()
 		tx, _, err := store.ClaimBatch(ctx, []idempotency.Claim{claimOf("1"), claimOf("2")})
 		require.NoError(t, err)
 
 		_, _ = store.DB().BeginTx(&handlerctx.Context{Context: ctx, Tx: tx.Raw(), Tracer: noTracer{}}, pgx.TxOptions{IsoLevel: pgx.Serializable})
-		require.NoError(t, tx.Commit(ctx, nil))
+		require.ErrorContains(t, tx.Commit(ctx, nil), "raise the subscriber's level")
 
-		require.Len(t, log.With("level=ERROR", string(logs.RefusedStatement), `event_ids="[1 2]"`), 1)
+		for _, eventID := range []string{"1", "2"} {
+			record, err := store.Lookup(ctx, claimOf(eventID).Key)
+			require.NoError(t, err)
+			require.Nil(t, record)
+		}
 	})
 
 	// Without the library, the subscriber would drop the ack, and the redelivery would make the write.
@@ -137,7 +141,7 @@ func TestIgnoredErrors(t *testing.T) {
 		require.Empty(t, log.With("level=ERROR"))
 	})
 
-	t.Run("OfAKeptTransactionAreReported", func(t *testing.T) {
+	t.Run("OfAKeptTransactionFailTheAttempt", func(t *testing.T) {
 		t.Parallel()
 		b := open(t, pgtest.Config(t, 2))
 		var kept pgx.Tx
@@ -149,10 +153,10 @@ func TestIgnoredErrors(t *testing.T) {
 		})
 
 		require.NoError(t, deliver(message.NewMessage("1", nil)))
-		require.NoError(t, deliver(message.NewMessage("2", nil)))
+		require.ErrorIs(t, deliver(message.NewMessage("2", nil)), idempotency.ErrTxEnded)
 		_ = b.write(t.Context(), kept, "without the handler's context")
 
-		require.Len(t, log.With("level=ERROR", string(logs.RefusedStatement), "event_id=2"), 1)
+		b.requireEffects(t, map[string]int{"label": 1})
 		require.Len(t, log.With("level=ERROR", string(logs.TooLate), "event_id=1"), 1)
 	})
 }

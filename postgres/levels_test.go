@@ -33,23 +33,25 @@ func TestWithIsolation(t *testing.T) {
 		for i, named := range levels {
 			b, err := setup(t, postgres.WithIsolation(named))
 			require.NoError(t, err)
-			var got []pgx.TxIsoLevel
 
-			err = b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
-				for j, asked := range levels {
-					err := pgx.BeginTxFunc(ctx, b.DB(), pgx.TxOptions{IsoLevel: asked}, func(tx pgx.Tx) error { return b.write(ctx, tx, "label") })
-					if j > i {
-						require.ErrorContains(t, err, "WithIsolation")
-					} else {
-						require.NoError(t, err)
-					}
+			for j, asked := range levels {
+				b.exec(t, "delete from {schema}.idempotency_claim")
+				var got []pgx.TxIsoLevel
+
+				err = b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
+					_ = pgx.BeginTxFunc(ctx, b.DB(), pgx.TxOptions{IsoLevel: asked}, func(tx pgx.Tx) error { return b.write(ctx, tx, "label") })
+					got = append(got, "")
+					return tx.QueryRow(ctx, "show transaction_isolation").Scan(&got[0])
+				})
+
+				if j > i {
+					require.ErrorContains(t, err, "WithIsolation")
+				} else {
+					require.NoError(t, err)
 				}
-				got = append(got, "")
-				return tx.QueryRow(ctx, "show transaction_isolation").Scan(&got[0])
-			})
+				require.Equal(t, []pgx.TxIsoLevel{named}, got)
+			}
 
-			require.NoError(t, err)
-			require.Equal(t, []pgx.TxIsoLevel{named}, got)
 			b.requireEffects(t, map[string]int{"label": i + 1})
 		}
 	})

@@ -15,9 +15,13 @@ func TestPostgreSQL(t *testing.T) {
 	pgstoretest.Run(t, func(t *testing.T, config *pgxpool.Config) pgstoretest.Store {
 		t.Helper()
 		b := open(t, config)
-		return pgstoretest.Store{Store: b.Store, Schema: b.schema, Exec: func(ctx context.Context, tx any, sql string) error {
-			_, err := tx.(pgx.Tx).Exec(ctx, sql)
-			return err
-		}}
+		return pgstoretest.Store{
+			Store: b.Store, Schema: b.schema,
+			Exec: func(ctx context.Context, tx any, sql string) error {
+				_, err := tx.(pgx.Tx).Exec(ctx, sql)
+				return err
+			},
+			ExecOnDriver: func(ctx context.Context, tx any, sql string) error { return onDriver(sql)(ctx, tx) },
+		}
 	})
 }

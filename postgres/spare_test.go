@@ -219,7 +219,7 @@ func TestSpareSavepoint(t *testing.T) {
 		var ofRepository error
 
 		err := b.handle(func(ctx context.Context, _ pgx.Tx) error {
-			ofRepository = b.inTx(ctx, "commit and chain")
+			ofRepository = pgx.BeginFunc(ctx, b.DB(), func(tx pgx.Tx) error { return onDriver("commit and chain")(ctx, tx) })
 			return nil
 		})
 

@@ -62,28 +62,30 @@ func (b backend) effects(ctx context.Context) (map[string]int, error) {
 	return effects, err
 }
 
-func (b backend) forStoretest() storetest.Backend {
-	execute := func(sql string) func(ctx context.Context, tx any) error {
-		return func(ctx context.Context, tx any) error {
-			_, err := tx.(pgx.Tx).Exec(ctx, sql)
-			return err
-		}
+// onDriver returns a function that executes SQL on the driver's connection, where the store can't refuse it.
+func onDriver(sql string) func(ctx context.Context, tx any) error {
+	return func(ctx context.Context, tx any) error {
+		_, err := tx.(pgx.Tx).Conn().Exec(ctx, sql)
+		return err
 	}
+}
+
+func (b backend) forStoretest() storetest.Backend {
 	return storetest.Backend{
 		Store: b.Store, Write: b.write, Effects: b.effects,
 		Abort: func(ctx context.Context, tx any) error {
-			if execute("select 1/0")(ctx, tx) == nil {
+			if _, err := tx.(pgx.Tx).Exec(ctx, "select 1/0"); err == nil {
 				return errors.New("1/0 did not fail")
 			}
 			return nil
 		},
 		EndByHand: map[string]func(ctx context.Context, tx any) error{
-			"rollback":           execute("rollback"),
-			"commit":             execute("commit"),
-			"rollback and chain": execute("rollback and chain"),
-			"commit and chain":   execute("commit and chain"),
-			"rollback and begin": execute("rollback; begin; create temporary table x (); drop table x"),
-			"commit and begin":   execute("commit; begin; create temporary table x (); drop table x"),
+			"rollback":           onDriver("rollback"),
+			"commit":             onDriver("commit"),
+			"rollback and chain": onDriver("rollback and chain"),
+			"commit and chain":   onDriver("commit and chain"),
+			"rollback and begin": onDriver("rollback; begin; create temporary table x (); drop table x"),
+			"commit and begin":   onDriver("commit; begin; create temporary table x (); drop table x"),
 		},
 		Disconnect: func(ctx context.Context, tx any) error {
 			_, err := b.pool.Exec(ctx, pgtest.Terminate(tx.(pgx.Tx).Conn().PgConn().PID()))

@@ -20,6 +20,7 @@ func TestStatementWithoutContext(t *testing.T) {
 	b, other := open(t, pgtest.Config(t, 4)), open(t, pgtest.Config(t, 2))
 	log, unrelated := &logtest.Log{}, t.Context()
 	write := func(ctx context.Context) error { return b.writeAll(ctx, b.DB()) }
+	read := func(from backend) error { return from.DB().QueryRow(unrelated, "select 1").Scan(nil) }
 	subscribe := func(name string, handler func(ctx context.Context) error) func() error {
 		idem, err := idempotency.New(b.Store, idempotency.WithSubscriberID(name), idempotency.WithRetries(0),
 			idempotency.WithLogger(log.Logger()))
@@ -43,25 +44,38 @@ func TestStatementWithoutContext(t *testing.T) {
 		"job-beside":   func(context.Context) error { return beside(func() error { return write(unrelated) }) },
 		"after-commit": func(ctx context.Context) error { return idempotency.AfterCommit(ctx, write) },
 		"pool":         func(context.Context) error { return b.writeAll(unrelated, b.pool) },
-		"other-store":  func(context.Context) error { return other.writeAll(unrelated, other.DB()) },
+		"other-read":   func(context.Context) error { return read(other) },
 		"call":         func(ctx context.Context) error { _, err := call.Once(ctx, "1", 0); return err },
 	} {
 		require.NoError(t, subscribe(name, handler)(), name)
 		require.Empty(t, log.With("without the message's context"), name)
 	}
 
-	for name, handler := range map[string]func(ctx context.Context) error{
-		"all":      func(context.Context) error { return write(unrelated) },
-		"some":     func(ctx context.Context) error { return errors.Join(write(ctx), write(unrelated)) },
-		"panic":    func(context.Context) error { _ = write(unrelated); panic("boom") },
-		"nested":   func(context.Context) error { return errors.Join(write(unrelated), correct()) },
-		"parallel": func(context.Context) error { return errors.Join(write(unrelated), beside(correct)) },
-	} {
-		deliver := subscribe(name, handler)
-		err := errors.Join(deliver(), deliver())
+	reader := subscribe("reader", func(context.Context) error { return read(b) })
+	require.NoError(t, errors.Join(reader(), reader()))
+	require.Len(t, log.With("without the message's context", "subscriber=reader", "postgres/unjoined_test.go:"), 1)
 
-		require.Equal(t, name == "panic", err != nil, err)
-		require.Len(t, log.With("without the message's context", "subscriber="+name, "postgres/db_test.go:"), 1, name)
+	b.exec(t, "delete from {schema}.effect")
+	for name, handler := range map[string]func(ctx context.Context) error{
+		"other-store": func(context.Context) error { return other.writeAll(unrelated, other.DB()) },
+		"swallowed":   func(ctx context.Context) error { _ = write(unrelated); return write(ctx) },
+		"all":         func(context.Context) error { return write(unrelated) },
+		"some":        func(ctx context.Context) error { return errors.Join(write(ctx), write(unrelated)) },
+		"panic":       func(context.Context) error { _ = write(unrelated); panic("boom") },
+	} {
+		require.Regexp(t, `postgres/db_test.go:\d+: a handler's write needs the message's context`, subscribe(name, handler)(), name)
+	}
+	b.requireEffects(t, map[string]int{})
+	other.requireEffects(t, map[string]int{})
+
+	for name, deliverOther := range map[string]func() error{"nested": correct, "parallel": func() error { return beside(correct) }} {
+		err := subscribe(name, func(context.Context) error {
+			_ = write(unrelated)
+			require.NoError(t, deliverOther(), "the correct handler isn't blamed")
+			return nil
+		})()
+
+		require.ErrorContains(t, err, "needs the message's context", name)
 	}
 	require.Empty(t, log.With("without the message's context", "subscriber=correct"))
 }

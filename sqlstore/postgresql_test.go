@@ -35,8 +35,10 @@ func forSuite(open opener) pgstoretest.Open {
 	return func(t *testing.T, config *pgxpool.Config) pgstoretest.Store {
 		t.Helper()
 		b := open.store(t, config)
-		return pgstoretest.Store{Store: b.Store, Schema: b.Schema, Exec: func(ctx context.Context, tx any, sql string) error {
-			return sqltest.Execute(sql)(ctx, tx)
-		}}
+		return pgstoretest.Store{
+			Store: b.Store, Schema: b.Schema,
+			Exec:         func(ctx context.Context, tx any, sql string) error { return sqltest.Execute(sql)(ctx, tx) },
+			ExecOnDriver: func(ctx context.Context, tx any, sql string) error { return b.OnDriver(sql)(ctx, tx) },
+		}
 	}
 }

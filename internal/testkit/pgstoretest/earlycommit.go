@@ -3,6 +3,7 @@ package pgstoretest
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -48,7 +49,12 @@ func (e *earlyCommit) deliver(ctx context.Context, firstRun func(exec func(sql s
 		if e.runs++; e.runs > 1 {
 			return nil, nil
 		}
-		return nil, firstRun(func(sql string) error { return e.Exec(ctx, tx, sql) })
+		return nil, firstRun(func(sql string) error {
+			if strings.Contains(sql, "commit") {
+				return e.ExecOnDriver(ctx, tx, sql)
+			}
+			return e.Exec(ctx, tx, sql)
+		})
 	}))(message.NewMessageWithContext(ctx, "1", nil))
 	return err
 }

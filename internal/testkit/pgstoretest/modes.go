@@ -1,7 +1,9 @@
 package pgstoretest
 
 import (
+	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -80,7 +82,11 @@ func testSpoiledCommit(t *testing.T, open Open) {
 			s.execute(t, "delete from {schema}.label; delete from {schema}.idempotency_produced_message; delete from {schema}.idempotency_claim")
 			tx := s.requireNew(t, "1")
 			require.NoError(t, s.handle(tx, "insert into {schema}.label values ('1')"))
-			_ = s.handle(tx, test.statement)
+			exec := s.Exec
+			if errors.Is(test.want, idempotency.ErrTxEnded) {
+				exec = s.ExecOnDriver
+			}
+			_ = exec(t.Context(), tx.Raw(), strings.ReplaceAll(test.statement, "{schema}", s.Schema))
 
 			err := tx.Commit(t.Context(), []*message.Message{message.NewMessage("1", nil)})
 

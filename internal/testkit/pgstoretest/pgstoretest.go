@@ -26,6 +26,8 @@ type Store struct {
 	Schema string
 	// Exec executes SQL in a handler's transaction.
 	Exec func(ctx context.Context, tx any, sql string) error
+	// ExecOnDriver is like Exec, but uses the driver's connection, where the store can't refuse COMMIT.
+	ExecOnDriver func(ctx context.Context, tx any, sql string) error
 }
 
 // Open opens a store whose pool has the given configuration.

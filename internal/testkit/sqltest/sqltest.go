@@ -5,6 +5,7 @@ package sqltest
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"strings"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 	"github.com/watermill-idempotency/idempotency/storetest"
@@ -113,34 +115,63 @@ func Execute(statement string, args ...any) func(ctx context.Context, tx any) er
 	}
 }
 
+// ExecOnDriver executes a statement on the driver's connection, where the store can't refuse it.
+// db is a store's DB, and ctx is a handler's context.
+func ExecOnDriver(ctx context.Context, db *sql.DB, statement string) error {
+	conn, err := db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }()
+
+	type wrapper interface {
+		Raw(use func(driverConn any) error) error
+	}
+	return conn.Raw(func(storeConn any) error {
+		return storeConn.(wrapper).Raw(func(driverConn any) error {
+			_, err := driverConn.(driver.ExecerContext).ExecContext(ctx, statement, nil)
+			return err
+		})
+	})
+}
+
+// OnDriver is like [Execute], but uses [ExecOnDriver]. It doesn't need a handler's context.
+func (b Backend) OnDriver(statement string) func(ctx context.Context, tx any) error {
+	return func(ctx context.Context, tx any) error {
+		return ExecOnDriver(&handlerctx.Context{Context: ctx, Tx: tx, Tracer: noTracer{}}, b.DB(), statement)
+	}
+}
+
+// noTracer lets a test make the context of a handler without the middleware.
+type noTracer struct{ handlerctx.Tracer }
+
+func (noTracer) TxTaken(*handlerctx.Context) {}
+
 // ForStoretest returns what package storetest needs.
 func (b Backend) ForStoretest() storetest.Backend {
 	s := storetest.Backend{
 		Store: b.Store, Write: b.Write, Effects: b.Effects,
 		EndByHand: map[string]func(ctx context.Context, tx any) error{
-			"rollback": Execute("rollback"),
-			"commit":   Execute("commit"),
+			"rollback": b.OnDriver("rollback"),
+			"commit":   b.OnDriver("commit"),
 		},
 	}
 	if b.Dialect == sqlstore.SQLite() {
 		s.OneWriter = true
-		s.EndByHand["rollback and begin"] = Execute("rollback; begin")
-		s.EndByHand["commit and begin"] = Execute("commit; begin")
+		s.EndByHand["rollback and begin"] = b.OnDriver("rollback; begin")
+		s.EndByHand["commit and begin"] = b.OnDriver("commit; begin")
 		return s
 	}
 	for _, statement := range []string{"rollback and chain", "commit and chain"} {
-		s.EndByHand[statement] = Execute(statement)
+		s.EndByHand[statement] = b.OnDriver(statement)
 	}
 	if b.Dialect == sqlstore.MySQL() {
 		s.EndByHand["a procedure that commits"] = Execute("call " + b.Schema + ".implicit_commit()")
-		// The store refuses COMMIT on MySQL.
-		delete(s.EndByHand, "commit")
-		delete(s.EndByHand, "commit and chain")
 		s.Disconnect = b.kill
 		return s
 	}
 	for _, statement := range []string{"rollback; begin", "commit; begin"} {
-		s.EndByHand[statement] = Execute(statement)
+		s.EndByHand[statement] = b.OnDriver(statement)
 	}
 	s.Abort = func(ctx context.Context, tx any) error {
 		if Execute("select 1/0")(ctx, tx) == nil {
