@@ -26,7 +26,7 @@ func TestRetryWaitsUntilItsCommittedClaimIsDeleted(t *testing.T) {
 
 			tx, err := idempotency.TxFromContext[pgx.Tx](msg.Context())
 			if err == nil {
-				_, err = tx.Exec(msg.Context(), "commit")
+				_, err = tx.Conn().Exec(msg.Context(), "commit")
 			}
 			return errors.Join(err, errBroken)
 		})

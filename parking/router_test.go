@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	watermillsql "github.com/ThreeDotsLabs/watermill-sql/v3/pkg/sql"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -120,11 +122,11 @@ func TestEventThatFailsAfterAnEarlyAckIsParked(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s := newShop(t, parking.WithRetries(0))
+		s.outer = append(s.outer, middleware.InstantAck)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		in := s.start(func(msg *message.Message) error {
 			// A subscriber cancels the context of a message that's acked.
-			msg.Ack()
 			cancel()
 			return s.failing("a1", errBroken)(msg)
 		})
@@ -136,6 +138,30 @@ func TestEventThatFailsAfterAnEarlyAckIsParked(t *testing.T) {
 		s.isFixed.Store(true)
 		s.retry(parked)
 
+		s.awaitEffects("ship", "a1")
+	})
+}
+
+func TestHandlersAckWaitsUntilItsEventIsParked(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0))
+		mayFail := make(chan struct{})
+		in := s.start(func(msg *message.Message) error {
+			msg.Ack()
+			<-mayFail
+			return s.failing("a1", errBroken)(msg)
+		})
+
+		msg := in.ship.offer("a1")
+		synctest.Wait()
+		isAckedEarly := wait.IsClosed(msg.Acked())
+		close(mayFail)
+		await.Receive(t, msg.Acked())
+
+		require.False(t, isAckedEarly)
+		s.isFixed.Store(true)
+		s.retry(s.awaitParked(parking.Stuck)[0])
 		s.awaitEffects("ship", "a1")
 	})
 }
@@ -152,12 +178,11 @@ func TestEarlyAckKeepsTheErrorOfAnEventThatCannotBeParked(t *testing.T) {
 				}
 				return nil, nil
 			}
-		})
+		}, middleware.InstantAck)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		in := s.start(func(msg *message.Message) error {
 			if msg.UUID == "b1" {
-				msg.Ack()
 				cancel()
 			}
 			return errBroken
