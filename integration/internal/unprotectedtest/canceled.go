@@ -17,10 +17,15 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 )
 
-// RunCanceledStatements checks who gets the blame for a statement whose context ends. Each driver
-// cancels statements in its own way, and most close the connection to do it.
+// RunCanceledStatements checks what commits, and who gets the blame, when a statement's context
+// ends. Each driver watches the context in its own way, and most close the connection to cancel.
 func RunCanceledStatements(t *testing.T, drivers dbtest.Drivers) {
-	drivers.RunEach(t, dbtest.Scenarios{"ByAnErrgroup": testCanceledByAnErrgroup})
+	drivers.RunEach(t, dbtest.Scenarios{
+		"ByAnErrgroup":         testCanceledByAnErrgroup,
+		"ByAShutdownOrTimeout": testSwallowedCancellation,
+		"AfterTheStatements":   testSlowCallAfterStatements,
+	})
+	drivers.Run(t, dbtest.Scenarios{"OnEveryRun": testRetriesLimitInterruptedRuns})
 	drivers.Only("PostgreSQL MySQL").RunEach(t, dbtest.Scenarios{"ByAnOutage": testCanceledByAnOutage})
 	drivers.Only("pgxpool").Run(t, dbtest.Scenarios{"BeforeAnOutage": testCanceledBeforeAnOutage})
 }

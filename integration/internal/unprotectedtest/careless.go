@@ -94,10 +94,8 @@ func testIgnoredInsertWithInTx(t *testing.T, d dbtest.Driver) {
 		return err
 	})
 	p.add("pool", func(ctx context.Context) error {
-		tx, err := p.db.Pool.BeginTx(ctx, nil)
-		require.NoError(t, err)
-		_ = p.publish(outbox.InTx(ctx, tx))
-		return errors.Join(tx.Rollback(), p.db.write(ctx))
+		_ = p.db.inPoolTx(ctx, func(tx any) error { return p.publish(outbox.InTx(ctx, tx)) })
+		return p.db.write(ctx)
 	})
 	p.start()
 	dbtest.ExecuteAll(t, p.db.Pool, failInserts(d))
@@ -189,4 +187,50 @@ func testSameOutgoingIDElsewhere(t *testing.T, d dbtest.Driver) {
 
 	p.requireWays(3, 0)
 	require.Empty(t, p.log.With("level=ERROR"))
+}
+
+// The first message never leaves, so the consumer gets only one with that ID.
+func testSameOutgoingIDAfterARollback(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d, idempotency.WithRetries(0))
+	inTxTwice := func(inTx func(ctx context.Context, do func(tx any) error) error) handlerFunc {
+		return func(ctx context.Context) error {
+			publish := func(tx any) error { return p.publisher.Publish("items", reserved(outbox.InTx(ctx, tx), "bolt")) }
+			_ = inTx(ctx, func(tx any) error { return errors.Join(publish(tx), errPaper) })
+			return inTx(ctx, publish)
+		}
+	}
+	p.add("savepoint", inTxTwice(p.db.inRawTx))
+	if !d.Is("SQLite") {
+		p.add("pool", inTxTwice(p.db.inPoolTx))
+	}
+	p.start()
+
+	p.sendToEach()
+
+	p.requireWays(len(p.Handlers()), 0)
+}
+
+// A handler may retry a transaction of its own, as long as the message is stored in the end.
+func testRetriedPublishWithInTx(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d, idempotency.WithRetries(0))
+	publishAfterAFailure := func(topic, payload string) handlerFunc {
+		return func(ctx context.Context) error {
+			_ = p.db.inPoolTx(ctx, func(tx any) error {
+				return p.box.Publish("labels", message.NewMessageWithContext(outbox.InTx(ctx, tx), "\xff", []byte("bolt")))
+			})
+			return errors.Join(p.db.write(ctx), p.db.inPoolTx(ctx, func(tx any) error {
+				return p.box.Publish(topic, message.NewMessageWithContext(outbox.InTx(ctx, tx), "valid", []byte(payload)))
+			}))
+		}
+	}
+	p.add("other-topic", publishAfterAFailure("stock", "bolt"))
+	p.add("other-payload", publishAfterAFailure("labels", "nut"))
+	p.add("same", publishAfterAFailure("labels", "bolt"))
+	p.start()
+
+	p.sendToEach()
+
+	require.Equal(t, 1, dbtest.SelectInt(t, p.db.Pool, read))
+	require.Empty(t, p.log.With("level=ERROR", "handler=same"))
+	p.requireDeadLetters(2, "the handler went on without it", "is not UTF-8")
 }

@@ -24,8 +24,8 @@ const (
 	withoutOption = "without-option"
 )
 
-// RunPassingFaults checks that a handler with WithStatementRollback never commits half an event
-// after it has swallowed an error that another attempt might not get.
+// RunPassingFaults checks that a handler never commits half an event after it has swallowed an
+// error that another attempt might not get, even with WithStatementRollback.
 func RunPassingFaults(t *testing.T, drivers dbtest.Drivers) {
 	drivers.Run(t, dbtest.Scenarios{
 		"EndedContext":        testEndedContext,
@@ -71,92 +71,10 @@ func (db database) takeLabels(t *testing.T) int {
 	return labels
 }
 
-// slowHandler writes two labels and swallows the errors. It also calls a slow API, and on the first
-// delivery its context ends during that call.
-type slowHandler func(ctx context.Context, write, callAPI func(ctx context.Context))
-
-// interruptedHandlers lose a write when their context ends.
-var interruptedHandlers = map[string]slowHandler{
-	"second write is refused": func(ctx context.Context, write, callAPI func(context.Context)) {
-		write(ctx)
-		callAPI(ctx)
-		write(ctx)
-	},
-	"every write is refused": func(ctx context.Context, write, callAPI func(context.Context)) {
-		callAPI(ctx)
-		write(ctx)
-		write(ctx)
-	},
-	"timeout for the whole handler": func(ctx context.Context, write, callAPI func(context.Context)) {
-		ctx, cancel := context.WithTimeout(ctx, time.Hour)
-		defer cancel()
-		write(ctx)
-		callAPI(ctx)
-		write(ctx)
-	},
-	"timeout for one write": func(ctx context.Context, write, callAPI func(context.Context)) {
-		write(ctx)
-		callAPI(ctx)
-		ctx, cancel := context.WithTimeout(ctx, time.Hour)
-		defer cancel()
-		write(ctx)
-	},
-	"only the last write is detached": func(ctx context.Context, write, callAPI func(context.Context)) {
-		callAPI(ctx)
-		write(ctx)
-		write(context.WithoutCancel(ctx))
-	},
-}
-
-// finishingHandlers do all of their work even though their context ends.
-var finishingHandlers = map[string]slowHandler{
-	"call comes last": func(ctx context.Context, write, callAPI func(context.Context)) {
-		write(ctx)
-		write(ctx)
-		callAPI(ctx)
-		_ = ctx.Err()
-	},
-	"everything is detached": func(ctx context.Context, write, callAPI func(context.Context)) {
-		limited, cancel := context.WithTimeout(ctx, time.Hour)
-		defer cancel()
-		write(context.WithoutCancel(ctx))
-		write(context.WithoutCancel(ctx))
-		callAPI(limited)
-	},
-	"detached after the call": func(ctx context.Context, write, callAPI func(context.Context)) {
-		write(ctx)
-		callAPI(ctx)
-		write(context.WithoutCancel(ctx))
-	},
-	"detached with a new timeout before the call": func(ctx context.Context, write, callAPI func(context.Context)) {
-		for range 2 {
-			detached, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-			write(detached)
-			cancel()
-		}
-
-		limited, cancel := context.WithTimeout(ctx, time.Hour)
-		defer cancel()
-		callAPI(limited)
-	},
-	"detached with a new timeout after the call": func(ctx context.Context, write, callAPI func(context.Context)) {
-		limited, cancel := context.WithTimeout(ctx, time.Hour)
-		defer cancel()
-		write(limited)
-		callAPI(limited)
-
-		// The wrapper stands for a hand-written WithoutCancel, whose name says nothing.
-		detached, cancel := context.WithTimeout(struct{ context.Context }{context.WithoutCancel(ctx)}, time.Hour)
-		defer cancel()
-		write(detached)
-	},
-}
-
 // deliverTwice delivers an event whose context ends, and then redelivers it. It returns how often
 // the handler ran.
 func (db database) deliverTwice(t *testing.T, subscriberID string, isTimeout bool, handler slowHandler) (runs int) {
-	const timeout = time.Minute
-	first, shutDown := context.WithTimeout(t.Context(), timeout)
+	first, shutDown := context.WithTimeout(t.Context(), handlerTimeout)
 	defer shutDown()
 
 	write := func(ctx context.Context) { _ = db.write(ctx) }
@@ -167,7 +85,7 @@ func (db database) deliverTwice(t *testing.T, subscriberID string, isTimeout boo
 		if !isTimeout {
 			shutDown()
 		}
-		<-ctx.Done()
+		slowCall(ctx)
 	}
 	deliver := db.subscribe(t, subscriberID, func(ctx context.Context) {
 		runs++
@@ -194,32 +112,27 @@ func testEndedContext(t *testing.T, d dbtest.Driver) {
 				require.Equal(t, 1, db.deliverTwice(t, withOption, isTimeout, handler), name)
 				require.Equal(t, 2, db.takeLabels(t), name)
 			}
-
-			// Without the option, only pgx fails the attempt, because its statement reaches the store.
-			if d != dbtest.PGXPool {
-				require.Equal(t, 1, db.deliverTwice(t, withoutOption, isTimeout, interruptedHandlers["second write is refused"]))
-				require.Equal(t, 1, db.takeLabels(t))
-			}
 		}
 	})
 }
 
-// Without Install, a Timeout that's added after the middleware runs inside the transaction.
+// Without Install, a Timeout that's added after the middleware runs inside the transaction, where
+// there's no telling whether the handler has noticed it.
 func testInnerTimeout(t *testing.T, d dbtest.Driver) {
 	d.Simulate(t, func(t *testing.T) {
 		db := openWithStatementRollback(t, d)
 		idem, err := idempotency.New(db.store, idempotency.WithSubscriberID(withOption), idempotency.WithLogger(watermill.NopLogger{}))
 		require.NoError(t, err)
 
-		for wantRuns, handler := range map[int]slowHandler{
-			1: finishingHandlers["detached after the call"],
-			2: interruptedHandlers["second write is refused"],
+		for _, handler := range []slowHandler{
+			finishingHandlers["everything is detached"],
+			interruptedHandlers["second write is refused"],
 		} {
 			runs := 0
 			write := func(ctx context.Context) { _ = db.write(ctx) }
 			callAPI := func(ctx context.Context) {
 				if runs == 1 {
-					<-ctx.Done()
+					slowCall(ctx)
 				}
 			}
 			handle := idem.Middleware(middleware.Timeout(time.Second)(func(msg *message.Message) ([]*message.Message, error) {
@@ -230,7 +143,7 @@ func testInnerTimeout(t *testing.T, d dbtest.Driver) {
 
 			require.NoError(t, dbtest.ErrorOf(handle(message.NewMessage(watermill.NewUUID(), nil))))
 
-			require.Equal(t, wantRuns, runs)
+			require.Equal(t, 2, runs)
 			require.Equal(t, 2, db.takeLabels(t))
 		}
 	})
@@ -242,10 +155,8 @@ func testDetachedTransaction(t *testing.T, d dbtest.Driver) {
 		db := openWithStatementRollback(t, d)
 
 		runs := db.deliverTwice(t, withOption, true, func(ctx context.Context, write, callAPI func(context.Context)) {
-			limited, cancel := context.WithTimeout(ctx, time.Hour)
-			defer cancel()
-			write(limited)
-			callAPI(limited)
+			write(ctx)
+			callAPI(context.WithoutCancel(ctx))
 
 			_ = db.inTx(context.WithoutCancel(ctx), func(exec execFunc) error {
 				return exec(context.Background(), dbtest.WriteLabel)
@@ -301,9 +212,9 @@ func testSwallowedServerLimit(t *testing.T, d dbtest.Driver) {
 }
 
 // requireRetryAfter replaces the second write of a handler's first run with fail, and checks that
-// only the option causes a second run.
+// a second run makes up for it. The middleware doesn't retry, so that takes a redelivery.
 func (db database) requireRetryAfter(t *testing.T, fail handlerFunc) {
-	for subscriberID, wantLabels := range map[string]int{withOption: 2, withoutOption: 1} {
+	for _, subscriberID := range []string{withOption, withoutOption} {
 		var fault error
 		deliver := db.subscribe(t, subscriberID, func(ctx context.Context) {
 			_ = db.write(ctx)
@@ -315,8 +226,9 @@ func (db database) requireRetryAfter(t *testing.T, fail handlerFunc) {
 		})
 
 		deliver(t.Context(), "1")
+		deliver(t.Context(), "1")
 
 		require.Error(t, fault)
-		require.Equal(t, wantLabels, db.takeLabels(t), subscriberID)
+		require.Equal(t, 2, db.takeLabels(t), subscriberID)
 	}
 }

@@ -190,17 +190,24 @@ func testPublisherReturnsAFailedInsert(t *testing.T, d dbtest.Driver) {
 	require.Empty(t, p.out.Messages)
 }
 
-func testPublisherReportsAMessageWithoutContext(t *testing.T, d dbtest.Driver) {
-	p := newPublishing(t, d)
-	p.add("label", func(ctx context.Context) error {
+func testPublisherRefusesAMessageWithoutContext(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d, idempotency.WithRetries(0), idempotency.WithUnprotectedWrites("on-purpose"))
+	publish := func(ctx context.Context) error {
 		return p.publisher.Publish("labels", message.NewMessageWithContext(ctx, "stored", nil), message.NewMessage("straight", nil))
-	})
+	}
+	p.add("label", publish)
+	p.add("on-purpose", publish)
+	p.add("broker", func(context.Context) error { return p.out.Publish("labels", message.NewMessage("straight", nil)) })
 	p.start()
 
 	p.send("label", 2)
+	p.requireWays(0, 2)
+	p.requireDeadLetters(2, "needs the handler's context", "unprotectedtest/publisher.go:")
 
-	p.requireWays(2, 2)
-	p.requireReport("label", "message was published without the handler's context", "unprotectedtest/publisher.go:")
+	p.send("on-purpose", 1)
+	p.send("broker", 1)
+	p.requireWays(1, 2)
+	require.Equal(t, []string{"straight", "straight"}, p.out.UUIDs(t, 2))
 }
 
 // On a pool, the rollback of a repository never touched a message. So the message stays, or else the event fails.

@@ -61,18 +61,20 @@ func open(t *testing.T, d dbtest.Driver) database {
 func onDatabaseSQL(s dbtest.Subject) database {
 	return database{
 		Subject: s, store: s.Store,
-		exec: func(ctx context.Context, text string) error { return dbtest.ErrorOf(s.DB().ExecContext(ctx, text)) },
-		inRawTx: func(ctx context.Context, do func(tx any) error) error {
-			tx, err := s.DB().BeginTx(ctx, nil)
-			if err != nil {
-				return err
-			}
-			if err := do(tx); err != nil {
-				return errors.Join(err, tx.Rollback())
-			}
-			return tx.Commit()
-		},
+		exec:    func(ctx context.Context, text string) error { return dbtest.ErrorOf(s.DB().ExecContext(ctx, text)) },
+		inRawTx: func(ctx context.Context, do func(tx any) error) error { return inSQLTx(ctx, s.DB(), do) },
 	}
+}
+
+func inSQLTx(ctx context.Context, db *sql.DB, do func(tx any) error) error {
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	if err := do(tx); err != nil {
+		return errors.Join(err, tx.Rollback())
+	}
+	return tx.Commit()
 }
 
 func onPgxpool(t *testing.T, s dbtest.Subject, opts ...postgres.Option) database {
@@ -90,6 +92,11 @@ func (db database) write(ctx context.Context) error { return db.exec(ctx, dbtest
 
 func (db database) writeOnPool(ctx context.Context) error {
 	return dbtest.ErrorOf(db.Pool.ExecContext(ctx, dbtest.WriteLabel))
+}
+
+// inPoolTx calls do in a transaction that's separate from the event's.
+func (db database) inPoolTx(ctx context.Context, do func(tx any) error) error {
+	return inSQLTx(ctx, db.Pool, do)
 }
 
 type txKey struct{}

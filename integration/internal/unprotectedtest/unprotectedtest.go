@@ -1,11 +1,13 @@
-// Package unprotectedtest checks that both stores report writes and messages that miss the event's transaction, and nothing else.
+// Package unprotectedtest checks that both stores refuse or report writes and messages that miss the event's transaction, and nothing else.
 package unprotectedtest
 
 import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
@@ -23,6 +25,8 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"OnlySomeHandlersUseTheTx": testOnlySomeHandlersUseTheTx,
 		"SecondDatabase":           testSecondDatabase,
 		"ReadsOfASecondDatabase":   testReadsOfASecondDatabase,
+		"WriteWithoutContext":      testWriteWithoutContext,
+		"TransactionMiddleware":    testTransactionMiddleware,
 		"Shards":                   testShards,
 		"HarmlessTransactions":     testHarmlessTransactions,
 
@@ -36,7 +40,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"PublisherBesideTransactionMiddleware":   testPublisherBesideTransactionMiddleware,
 		"PublisherRefusesEndedHandlers":          testPublisherRefusesEndedHandlers,
 		"PublisherReturnsAFailedInsert":          testPublisherReturnsAFailedInsert,
-		"PublisherReportsAMessageWithoutContext": testPublisherReportsAMessageWithoutContext,
+		"PublisherRefusesAMessageWithoutContext": testPublisherRefusesAMessageWithoutContext,
 		"PublisherLosesNothingInASavepoint":      testPublisherLosesNothingInASavepoint,
 
 		"PublishWithAnEndedContext":     testPublishWithAnEndedContext,
@@ -46,6 +50,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"OutboxReportsALateMessage":     testOutboxReportsALateMessage,
 		"SameOutgoingIDFailsTheAttempt": testSameOutgoingIDFailsTheAttempt,
 		"SameOutgoingIDElsewhere":       testSameOutgoingIDElsewhere,
+		"SameOutgoingIDAfterARollback":  testSameOutgoingIDAfterARollback,
 
 		"RepublishedEventIsReported": testRepublishedEventIsReported,
 		"RelayIsNotReported":         testRelayIsNotReported,
@@ -54,14 +59,15 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	})
 	// SQLite has one writer, so a write beside the event's transaction waits for it.
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
-		"IgnoredInsertWithInTx": testIgnoredInsertWithInTx,
-		"NeverJoined":           testNeverJoined,
-		"UsesWithoutAStatement": testUsesWithoutAStatement,
-		"TransactionMiddleware": testTransactionMiddleware,
-		"TxOfAnotherMessage":    testTxOfAnotherMessage,
-		"TxWithoutContext":      testTxWithoutContext,
-		"OnPurpose":             testOnPurpose,
-		"PreservedContexts":     testPreservedContexts,
+		"IgnoredInsertWithInTx":  testIgnoredInsertWithInTx,
+		"NeverJoined":            testNeverJoined,
+		"UsesWithoutAStatement":  testUsesWithoutAStatement,
+		"RetriedPublishWithInTx": testRetriedPublishWithInTx,
+		"TxOfAnotherMessage":     testTxOfAnotherMessage,
+		"TxWithoutContext":       testTxWithoutContext,
+		"ReadWithoutContext":     testReadWithoutContext,
+		"OnPurpose":              testOnPurpose,
+		"PreservedContexts":      testPreservedContexts,
 	})
 }
 
@@ -126,36 +132,56 @@ func testUsesWithoutAStatement(t *testing.T, d dbtest.Driver) {
 func testTransactionMiddleware(t *testing.T, d dbtest.Driver) {
 	for name, start := range map[string]func(s *service, db database){
 		"OfTheRouter": func(s *service, db database) {
-			s.AddMiddleware(db.transactional)
-			s.addParkedBatches("label", writeInManagedTx)
+			s.AddMiddleware(s.untilReported(db, db.transactional))
+			s.addParkedBatches("label", db.write)
 			s.start()
 		},
-		"OfTheHandlerOnAnotherStore": func(s *service, _ database) {
-			s.add("label", writeInManagedTx).AddMiddleware(open(s.t, d).transactional)
+		"OfTheHandlerOnAnotherStore": func(s *service, db database) {
+			s.add("label", db.write).AddMiddleware(s.untilReported(db, open(s.t, d).transactional))
 			s.start()
 		},
 		"WithoutInstall": func(s *service, db database) {
-			s.AddMiddleware(db.transactional, s.idem.Middleware)
-			s.add("label", writeInManagedTx)
+			s.AddMiddleware(s.untilReported(db, db.transactional), s.idem.Middleware)
+			s.add("label", db.write)
 			s.startWithoutInstall()
 		},
 		"InAnotherGoroutine": func(s *service, db database) {
-			s.AddMiddleware(db.transactional, inGoroutine)
-			s.add("label", writeInManagedTx)
+			s.AddMiddleware(s.untilReported(db, db.transactional), inGoroutine)
+			s.add("label", db.write)
 			s.start()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			db := open(t, d)
-			s := newService(t, db.store)
+			s := newService(t, db.store, idempotency.WithMaxHold(time.Millisecond))
 			start(s, db)
 
 			s.send("label", 1)
-			report := s.requireError("label", "other middleware has a transaction open")
-			require.NotContains(t, report, "WithUnprotectedWrites", "silencing this report could lose events")
-			s.send("label", 100)
-			s.requireError("label")
+
+			report := s.log.Await(t, "level=ERROR", outerTxReport)
+			require.NotContains(t, report, "WithUnprotectedWrites", "that option could lose events")
+			dbtest.RequireEffects(t, db.Backend, map[string]int{"label": 1})
 		})
+	}
+}
+
+const outerTxReport = "other middleware has a transaction open"
+
+// untilReported applies transaction middleware until the log complains about it, as if the fix were
+// deployed in time for the redelivery. Until then, the event must not commit.
+func (s *service) untilReported(db database, transactional message.HandlerMiddleware) message.HandlerMiddleware {
+	return func(next message.HandlerFunc) message.HandlerFunc {
+		return func(msg *message.Message) ([]*message.Message, error) {
+			if len(s.log.With(outerTxReport)) > 0 {
+				return next(msg)
+			}
+
+			produced, err := transactional(next)(msg)
+			if claims := dbtest.SelectInt(s.t, db.Pool, "select count(*) from idempotency_claim"); claims > 0 {
+				s.t.Error("the event was claimed inside other middleware's transaction")
+			}
+			return produced, err
+		}
 	}
 }
 
@@ -211,20 +237,27 @@ func testTxOfAnotherMessage(t *testing.T, d dbtest.Driver) {
 	require.Empty(t, s.log.All())
 }
 
-// waysToRun returns a handler for each way in which a statement reaches the DB of a store.
-func waysToRun(t *testing.T, db database, statement string) map[string]handlerFunc {
+// waysWithContext returns a handler for each way in which a statement reaches the DB of a store
+// with the handler's context.
+func waysWithContext(t *testing.T, db database, statement string) map[string]handlerFunc {
 	unrelated := t.Context()
-	inTx := func(ctx context.Context) error {
-		return db.inTx(ctx, func(exec execFunc) error { return exec(unrelated, statement) })
-	}
 	return map[string]handlerFunc{
-		"statement":                 func(ctx context.Context) error { return db.exec(ctx, statement) },
-		"statement-without-context": func(context.Context) error { return db.exec(unrelated, statement) },
-		"tx-without-context":        func(context.Context) error { return inTx(unrelated) },
+		"statement": func(ctx context.Context) error { return db.exec(ctx, statement) },
 		"tx-in-a-goroutine": func(ctx context.Context) error {
 			done := make(chan error)
-			go func() { done <- inTx(ctx) }()
+			go func() { done <- db.inTx(ctx, func(exec execFunc) error { return exec(unrelated, statement) }) }()
 			return <-done
+		},
+	}
+}
+
+// waysWithoutContext is like [waysWithContext], for handlers that drop their context.
+func waysWithoutContext(t *testing.T, db database, statement string) map[string]handlerFunc {
+	unrelated := t.Context()
+	return map[string]handlerFunc{
+		"statement-without-context": func(context.Context) error { return db.exec(unrelated, statement) },
+		"tx-without-context": func(context.Context) error {
+			return db.inTx(unrelated, func(exec execFunc) error { return exec(unrelated, statement) })
 		},
 	}
 }
@@ -233,7 +266,7 @@ func testSecondDatabase(t *testing.T, d dbtest.Driver) {
 	// The two stores need not come from one package.
 	for _, first := range []dbtest.Driver{d, dbtest.PGXPool} {
 		s, other := newService(t, open(t, first).store), open(t, d)
-		for name, write := range waysToRun(t, other, dbtest.WriteLabel) {
+		for name, write := range waysWithContext(t, other, dbtest.WriteLabel) {
 			s.add(name, write)
 		}
 		s.addParkedBatches("batches", other.write)
@@ -249,9 +282,51 @@ func testSecondDatabase(t *testing.T, d dbtest.Driver) {
 	}
 }
 
+func testWriteWithoutContext(t *testing.T, d dbtest.Driver) {
+	p, other := newPublishing(t, d, idempotency.WithRetries(1)), open(t, d)
+	var runs atomic.Int64
+	for store, db := range map[string]database{"own-": p.db, "other-": other} {
+		for name, write := range waysWithoutContext(t, db, dbtest.WriteLabel) {
+			swallowing := func(ctx context.Context) error {
+				runs.Add(1)
+				_ = write(ctx)
+				return p.db.write(ctx)
+			}
+			p.add(store+name, swallowing)
+		}
+	}
+	p.start()
+
+	p.sendToEach()
+
+	dbtest.RequireEffects(t, p.db.Backend, map[string]int{})
+	dbtest.RequireEffects(t, other.Backend, map[string]int{})
+	p.requireDeadLetters(len(p.Handlers()), "write needs the message's context", "unprotectedtest/service.go:")
+	require.EqualValues(t, 2*len(p.Handlers()), runs.Load(), "each event has one retry")
+}
+
+func testReadWithoutContext(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	s := newService(t, db.store)
+	for name, read := range waysWithoutContext(t, db, read) {
+		s.add(name, func(ctx context.Context) error { return errors.Join(read(ctx), db.write(ctx)) })
+	}
+	s.start()
+
+	for handler := range s.Handlers() {
+		s.send(handler, 2)
+		s.requireReport(handler, "without the message's context", "unprotectedtest/service.go:")
+	}
+
+	dbtest.RequireEffects(t, db.Backend, map[string]int{"label": 2 * len(s.Handlers())})
+}
+
 func testReadsOfASecondDatabase(t *testing.T, d dbtest.Driver) {
 	s, other := newService(t, open(t, d).store), open(t, d)
-	for name, read := range waysToRun(t, other, read) {
+	for name, read := range waysWithContext(t, other, read) {
+		s.add(name, read)
+	}
+	for name, read := range waysWithoutContext(t, other, read) {
 		s.add(name, read)
 	}
 	s.add("after-commit", func(ctx context.Context) error { return idempotency.AfterCommit(ctx, other.write) })
@@ -281,16 +356,26 @@ func testShards(t *testing.T, d dbtest.Driver) {
 }
 
 func testTxWithoutContext(t *testing.T, d dbtest.Driver) {
-	db, unrelated := open(t, d), t.Context()
-	s := newService(t, db.store)
-	s.add("label", func(ctx context.Context) error {
-		return db.inTx(unrelated, func(exec execFunc) error { return exec(ctx, dbtest.WriteLabel) })
+	p, unrelated := newPublishing(t, d, idempotency.WithRetries(0)), t.Context()
+	swallowing := func(ctx context.Context) error {
+		_ = p.db.inTx(unrelated, func(exec execFunc) error { return exec(ctx, dbtest.WriteLabel) })
+		return p.db.write(ctx)
+	}
+	p.add("label", swallowing)
+	p.add("goroutine", func(ctx context.Context) error {
+		done := make(chan error)
+		go func() { done <- swallowing(ctx) }()
+		return <-done
 	})
-	s.start()
+	idempotency.AddBatchHandler(p.Router, "batches", "batches", p.broker, func(msgs []*message.Message) error {
+		return swallowing(msgs[0].Context())
+	})
+	p.start()
 
-	s.send("label", 2)
+	p.sendToEach()
 
-	s.requireReport("label", "without the message's context")
+	dbtest.RequireEffects(t, p.db.Backend, map[string]int{})
+	p.requireDeadLetters(len(p.Handlers()), "write needs the message's context", "BeginTx")
 }
 
 func testOnPurpose(t *testing.T, d dbtest.Driver) {
@@ -300,7 +385,7 @@ func testOnPurpose(t *testing.T, d dbtest.Driver) {
 		s.add("pool", db.writeOnPool)
 		s.add("outer", writeInManagedTx).AddMiddleware(db.transactional)
 		s.add("second", other.write)
-		s.add("no-context", waysToRun(t, db, dbtest.WriteLabel)["statement-without-context"])
+		s.add("no-context", waysWithoutContext(t, db, dbtest.WriteLabel)["statement-without-context"])
 		s.add("unnamed", other.write)
 		s.start()
 
@@ -311,5 +396,6 @@ func testOnPurpose(t *testing.T, d dbtest.Driver) {
 
 		require.Len(t, s.log.All(), reports)
 		require.Len(t, s.log.With("handler=unnamed"), reports)
+		dbtest.RequireEffects(t, db.Backend, map[string]int{"label": 101 + 1 + 1})
 	}
 }
