@@ -27,17 +27,23 @@ type namedSavepoint struct {
 type part struct {
 	*handlerctx.Savepoint
 
-	// writesBefore is the value of [savepointStack.possibleWrites] when the savepoint began.
+	// writesBefore is the value of [savepointStack.knownWrites] when the savepoint began.
 	writesBefore int
 }
 
 func (e *EventTx) beginPartLocked(ctx context.Context) part {
-	return part{Savepoint: e.handler.BeginSavepoint(ctx), writesBefore: e.savepoints.possibleWrites}
+	return part{Savepoint: e.handler.BeginSavepoint(ctx), writesBefore: e.savepoints.knownWrites}
 }
 
+// endPartLocked ends p. A query that may have called a function doesn't count as a write, since a
+// guess must not drop a callback.
 func (e *EventTx) endPartLocked(p part, isRolledBack bool) {
-	mayHaveWritten := e.savepoints.possibleWrites > p.writesBefore || e.usage.isExposed.Load()
-	p.End(isRolledBack && mayHaveWritten)
+	hasUndoneWrites := isRolledBack && e.savepoints.knownWrites > p.writesBefore
+	p.End(hasUndoneWrites)
+
+	if hasUndoneWrites {
+		e.savepoints.knownWrites = p.writesBefore
+	}
 }
 
 // trackNamedLocked applies one of stmt's SAVEPOINT, RELEASE and ROLLBACK TO commands.
@@ -58,10 +64,11 @@ func (e *EventTx) trackNamedLocked(stmt statement, command sqltext.Savepoint) {
 	target := e.savepoints.named[i]
 	isRollback := command.Verb == "rollback"
 
-	// Both commands destroy any later savepoints.
-	for _, named := range e.savepoints.named[i:] {
-		e.endPartLocked(named.part, isRollback)
+	// Both commands destroy any later savepoints, whose work belongs to the target too.
+	for _, later := range e.savepoints.named[i+1:] {
+		later.part.End(false)
 	}
+	e.endPartLocked(target.part, isRollback)
 	e.savepoints.named = e.savepoints.named[:i]
 	if !isRollback {
 		return
@@ -80,7 +87,7 @@ func (e *EventTx) addNamedLocked(stmt statement, named namedSavepoint) {
 	named.part = e.beginPartLocked(context.Background())
 
 	// A script may write after it has created the savepoint.
-	if stmt.effects.MayWrite || stmt.effects.MayCall {
+	if stmt.effects.Writes {
 		named.part.writesBefore--
 	}
 	e.savepoints.named = append(e.savepoints.named, named)
@@ -96,12 +103,13 @@ func (e *EventTx) findNamedLocked(name string) (index int, ok bool) {
 	return 0, false
 }
 
-// endNamedLocked ends the savepoints that the handler created inside s, which is ending.
+// endNamedLocked ends the savepoints that the handler created inside s, which is ending. Their
+// work belongs to s too.
 func (s *Savepoint) endNamedLocked() {
 	e := s.event
 	e.savepoints.named = slices.DeleteFunc(e.savepoints.named, func(named namedSavepoint) bool {
 		if named.owner == s {
-			e.endPartLocked(named.part, s.isRolledBack)
+			named.part.End(false)
 		}
 		return named.owner == s
 	})
