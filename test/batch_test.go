@@ -290,7 +290,7 @@ func TestBatch(t *testing.T) {
 	inBubble(t, "CommitsAlthoughTheRouterCloses", func(t *testing.T) {
 		b := setupBatching(t)
 		b.then = inBatches(func(msgs []*message.Message) error {
-			<-msgs[1].Context().Done()
+			<-time.After(inGrace)
 			return nil
 		})
 		running := b.send(orders("lone", "a", "b")...)

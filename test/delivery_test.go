@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -311,10 +312,9 @@ func TestDelivery(t *testing.T) {
 	inBubble(t, "LogsAnEarlyAck", func(t *testing.T) {
 		b := setup(t, subscriber, idempotency.WithRetries(0))
 		var result error
-		handle := b.Middleware.Middleware(func(msg *message.Message) ([]*message.Message, error) {
-			msg.Ack()
+		handle := middleware.InstantAck(b.Middleware.Middleware(func(*message.Message) ([]*message.Message, error) {
 			return nil, result
-		})
+		}))
 
 		for range 2 {
 			_, err := handle(order("1"))
@@ -325,7 +325,7 @@ func TestDelivery(t *testing.T) {
 
 		require.Same(t, errPaper, err)
 		require.Equal(t, []string{
-			"error: message acked before its transaction committed; a crash or rollback would lose the event, so remove middleware.InstantAck and any calls to msg.Ack, and let the router ack: message acked before its transaction committed",
+			"error: message acked before its transaction committed; a crash or rollback would lose the event, so remove middleware.InstantAck and any other middleware that calls msg.Ack: message acked before its transaction committed",
 			"error: event lost, because its message was acked before it was processed; remove middleware.InstantAck: out of paper",
 		}, b.logs.All())
 	})

@@ -44,8 +44,7 @@ func TestEarlyAckKeepsTheDeadLetter(t *testing.T) {
 
 	// Each chain lists the middleware from the outside in.
 	for _, chain := range []string{
-		"poison install", "poison retry install", "poison timeout retry install", "poison ack install", "poison ack retry install",
-		"poison direct", "poison retry direct", "poison timeout direct", "poison ack direct", "direct poison", "ack direct poison",
+		"poison ack install", "poison ack retry install", "poison timeout ack retry install", "poison ack direct", "poison timeout ack direct",
 	} {
 		for name, fail := range map[string]func() error{
 			"Error":       func() error { return errPaper },
@@ -57,9 +56,7 @@ func TestEarlyAckKeepsTheDeadLetter(t *testing.T) {
 				b, r := setup(t, subscriber), newRouter(t)
 				b.store.claim = func(ctx context.Context, _ idempotency.Claim) error { <-time.After(step); return ctx.Err() }
 				dead, poison := poisonQueue(t)
-				if strings.HasPrefix(chain, "poison") {
-					dead.publish = func(msg *message.Message) error { return msg.Context().Err() }
-				}
+				dead.publish = func(msg *message.Message) error { return msg.Context().Err() }
 				available := map[string]message.HandlerMiddleware{
 					"poison": func(next message.HandlerFunc) message.HandlerFunc { return poison(middleware.Recoverer(next)) },
 					"retry":  retry, "timeout": middleware.Timeout(time.Minute), "ack": ackFirst, "direct": b.Middleware.Middleware,
@@ -74,7 +71,6 @@ func TestEarlyAckKeepsTheDeadLetter(t *testing.T) {
 				var runs atomic.Int32
 				r.addConsumer("shipping", "orders", writeThen(func(msg *message.Message) ([]*message.Message, error) {
 					runs.Add(1)
-					msg.Ack()
 					<-time.After(2 * time.Second)
 					if msg.Metadata.Get(idempotency.EventIDMetadata) == "bad" {
 						return nil, fail()
@@ -107,15 +103,13 @@ func TestEarlyAckLeavesNoRedelivery(t *testing.T) {
 	}
 
 	// start runs a handler that registers a callback and fails after a second.
-	start := func(t *testing.T, b *bundle, outer ...message.HandlerMiddleware) (*router, *topic) {
+	start := func(t *testing.T, b *bundle) (*router, *topic) {
 		t.Helper()
 		r := newRouter(t)
 		dead, poison := poisonQueue(t)
-		r.AddMiddleware(poison)
-		r.AddMiddleware(outer...)
+		r.AddMiddleware(poison, ackFirst)
 		b.Install(r.Router)
 		r.addConsumer("shipping", "orders", func(msg *message.Message) ([]*message.Message, error) {
-			msg.Ack()
 			if err := idempotency.OnFinalFailure(msg.Context(), notify); err != nil {
 				return nil, err
 			}
@@ -141,6 +135,7 @@ func TestEarlyAckLeavesNoRedelivery(t *testing.T) {
 		r, dead := start(t, setup(t, subscriber))
 
 		r.publish(t, "orders", order("1"))
+		wait(3 * step)
 		require.NoError(t, r.Close())
 		wait(time.Minute)
 
@@ -150,7 +145,7 @@ func TestEarlyAckLeavesNoRedelivery(t *testing.T) {
 	inBubble(t, "ForAnOutage", func(t *testing.T) {
 		b := setup(t, subscriber)
 		b.store.claim = func(context.Context, idempotency.Claim) error { return errDown }
-		r, dead := start(t, b, ackFirst)
+		r, dead := start(t, b)
 
 		r.publish(t, "orders", order("1"))
 		wait(time.Minute)

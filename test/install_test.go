@@ -273,14 +273,34 @@ func TestInstall(t *testing.T) {
 		require.Len(t, b.store.Effects(), 2)
 	})
 
-	inBubble(t, "LogsThatItComesTooLate", func(t *testing.T) {
+	inBubble(t, "PanicsAfterRun", func(t *testing.T) {
 		b, r := setup(t), newRouter(t)
 		r.addConsumer("create-label", "orders", createLabel)
 		r.start(t)
 
+		defer func() {
+			err, _ := recover().(error)
+			require.ErrorIs(t, err, idempotency.ErrSetup)
+			require.ErrorContains(t, err, "call Install before router.Run")
+		}()
 		b.Install(r.Router)
+	})
 
-		require.Equal(t, []string{"error: Install has no effect after router.Run; call Install before starting the router: Install has no effect after router.Run"}, b.logs.All())
+	// A router that fails to start leaves a goroutine behind until its handlers have run, so this one has none at first.
+	inBubble(t, "RefusesToComeFromAPlugin", func(t *testing.T) {
+		b, r := setup(t), newRouter(t)
+		r.AddPlugin(func(router *message.Router) error { b.Install(router); return nil })
+		go func() { r.done <- r.Run(t.Context()) }()
+		<-r.Running()
+		synctest.Wait()
+		require.NoError(t, r.Close())
+		require.NoError(t, <-r.done)
+		r.addConsumer("create-label", "orders", createLabel)
+
+		err := r.RunHandlers(t.Context())
+
+		require.ErrorIs(t, err, idempotency.ErrSetup)
+		require.ErrorContains(t, err, "not from a router plugin")
 	})
 
 	inBubble(t, "PassesMessagesOfTheForwarder", func(t *testing.T) {
@@ -590,12 +610,12 @@ func TestOuterMiddleware(t *testing.T) {
 		r.AddMiddleware(middleware.Retry{MaxRetries: 1}.Middleware, middleware.Timeout(time.Minute))
 		var times []time.Duration
 		r.addConsumer("create-label", "orders", func(msg *message.Message) ([]*message.Message, error) {
-			began := time.Now()
-			<-msg.Context().Done()
-			times = append(times, time.Since(began))
 			if len(times) == 8 {
 				return nil, nil
 			}
+			began := time.Now()
+			<-msg.Context().Done()
+			times = append(times, time.Since(began))
 			return nil, msg.Context().Err()
 		})
 		r.start(t)

@@ -127,31 +127,31 @@ func TestEventsOneByOne(t *testing.T) {
 		require.Len(t, b.logs.With("level=ERROR", "may process an event twice", "handler=count"), 1)
 	})
 
-	for name, wire := range map[string]func(t *testing.T, b *batching, handler string){
-		"WithoutInstall": func(t *testing.T, b *batching, handler string) {
-			b.add(handler)
-			b.AddMiddleware(b.middleware(t, b.store).Middleware)
-			b.start(t)
-		},
-		"InstallAndMiddleware": func(t *testing.T, b *batching, handler string) {
-			idem := b.middleware(t, b.store)
-			b.add(handler)
-			b.AddMiddleware(idem.Middleware)
-			idem.Install(b.Router)
-			b.start(t)
-		},
-	} {
-		inBubble(t, "BecauseOfTheWiring/"+name, func(t *testing.T) {
-			b := newBatching(t)
-			wire(t, b, "count")
+	inBubble(t, "WithoutInstall", func(t *testing.T) {
+		b := newBatching(t)
+		b.add("count")
+		b.AddMiddleware(b.middleware(t, b.store).Middleware)
+		b.start(t)
 
-			b.together(orders("a", "b")...)
+		b.together(orders("a", "b")...)
 
-			require.Equal(t, []string{"lone", "a", "b"}, b.called())
-			require.Len(t, b.mem.Effects(), 3)
-			require.Len(t, b.logs.With(oneByOne), 1)
-		})
-	}
+		require.Equal(t, []string{"lone", "a", "b"}, b.called())
+		require.Len(t, b.mem.Effects(), 3)
+		require.Len(t, b.logs.With(oneByOne), 1)
+	})
+
+	inBubble(t, "NotWithBothInstallAndMiddleware", func(t *testing.T) {
+		b := newBatching(t)
+		idem := b.middleware(t, b.store)
+		b.add("count")
+		b.AddMiddleware(idem.Middleware)
+		idem.Install(b.Router)
+		b.start(t)
+
+		b.together(orders("a", "b")...)
+
+		require.Equal(t, []string{"lone", "a b"}, b.called())
+	})
 
 	inBubble(t, "IfAnInMemoryBrokerPassesOnTheContextOfABatch", func(t *testing.T) {
 		b, labels := newBatching(t), make(eagerSubscriber)

@@ -85,9 +85,6 @@ func TestPublishing(t *testing.T) {
 		b := setup(t)
 		labels := &topic{publish: func(*message.Message) error { return errTooLarge }}
 		r, dead := start(t, b, labels)
-		for i := range 3 { // a middleware for each handler, as many programs have
-			setup(t).Install(r.Router, fmt.Sprint(i))
-		}
 
 		r.publish(t, "orders", order("1"))
 		wait(14 * time.Minute)

@@ -2,7 +2,6 @@ package idempotency_test
 
 import (
 	"context"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
 const (
@@ -99,13 +97,13 @@ func TestShutdownGrace(t *testing.T) {
 			r.publish(t, "orders", order("1"))
 			shutDown()
 			wait(time.Minute)
-			require.Equal(t, []idempotency.Outcome{idempotency.Processed}, b.outcomes())
 			return b
 		}
 
 		inBubble(t, name+"/LetsAHandlerFinish", func(t *testing.T) {
 			b := shutDownDuring(t, inGrace, idempotency.WithMaxHold(time.Second))
 
+			require.Equal(t, []idempotency.Outcome{idempotency.Processed}, b.outcomes())
 			require.Len(t, b.store.Effects(), 1)
 			require.Empty(t, b.logs.All())
 		})
@@ -126,11 +124,12 @@ func TestShutdownGrace(t *testing.T) {
 			require.Equal(t, []idempotency.Outcome{idempotency.Processed}, b.outcomes())
 		})
 
-		inBubble(t, name+"/LogsASlowerHandler", func(t *testing.T) {
+		inBubble(t, name+"/ReturnsTheEventOfASlowerHandler", func(t *testing.T) {
 			b := shutDownDuring(t, tooSlow)
 
-			require.Empty(t, b.store.Effects())
-			require.Len(t, b.logs.With(cutShort), 1)
+			require.Equal(t, []idempotency.Outcome{idempotency.Returned}, b.outcomes())
+			require.ErrorContains(t, b.observed()[0].Err, cutShort)
+			require.Len(t, b.logs.With("unfinished event goes back to the broker"), 1)
 		})
 	}
 }
@@ -191,7 +190,7 @@ func TestShutdown(t *testing.T) {
 		require.Empty(t, b.outcomes())
 	})
 
-	for takes, lines := range map[time.Duration]int{inGrace: 0, tooSlow: 2} {
+	for takes, want := range map[time.Duration]string{inGrace: "ack ack ack", tooSlow: "ack nack nack"} {
 		inBubble(t, "DuringABatchOf"+takes.String(), func(t *testing.T) {
 			b := setupBatching(t)
 			first, recall := recallable(t, "a")
@@ -208,8 +207,7 @@ func TestShutdown(t *testing.T) {
 			time.AfterFunc(time.Second, func() { recall(nil) })
 			require.NoError(t, b.Close())
 
-			require.Equal(t, "ack ack ack", replies(msgs))
-			require.Len(t, b.logs.With(cutShort), lines)
+			require.Equal(t, want, replies(msgs))
 		})
 	}
 
@@ -258,22 +256,19 @@ func TestHandlerThatIsCutShort(t *testing.T) {
 		cause          error
 		takes, timeout time.Duration
 		isByHand       bool
-		commit         error
-		lines          int
+		want           idempotency.Outcome
 	}{
-		"ByARevocation":               {cause: revokedError{context.Canceled}, takes: time.Second, lines: 1},
-		"ByARevocationWithoutInstall": {cause: revokedError{context.Canceled}, takes: time.Second, isByHand: true, lines: 1},
-		"ByTheLongestHold":            {cause: context.Canceled, takes: time.Hour, lines: 1},
-		"ByATimeout":                  {takes: time.Hour, timeout: time.Second, lines: 1},
-		"WithoutAnAnswerToCommit":     {cause: context.Canceled, takes: time.Hour, commit: errDown, lines: 1},
-		"IsNotLoggedAfterARollback":   {cause: context.Canceled, takes: time.Hour, commit: idempotency.ErrRolledBack},
-		"NotByALostConnection":        {cause: context.Canceled, takes: time.Minute},
-		"NotDuringItsCommit":          {takes: time.Second, timeout: 2 * time.Second},
+		"ByARevocation":               {cause: revokedError{context.Canceled}, takes: time.Second, want: idempotency.Returned},
+		"ByARevocationWithoutInstall": {cause: revokedError{context.Canceled}, takes: time.Second, isByHand: true, want: idempotency.Returned},
+		"ByTheLongestHold":            {cause: context.Canceled, takes: time.Hour, want: idempotency.Returned},
+		"ByATimeout":                  {takes: time.Hour, timeout: time.Second, want: idempotency.Failed},
+		"ByATimeoutWithoutInstall":    {takes: time.Hour, timeout: time.Second, isByHand: true, want: idempotency.Failed},
+		"NotByALostConnection":        {cause: context.Canceled, takes: time.Minute, want: idempotency.Processed},
+		"NotDuringItsCommit":          {takes: time.Second, timeout: 2 * time.Second, want: idempotency.Processed},
 	} {
 		inBubble(t, name, func(t *testing.T) {
-			logs := &logtest.Log{}
-			b, r := setup(t, idempotency.WithLogger(logs.Logger())), newRouter(t)
-			b.store.commit = func(context.Context) error { <-time.After(5 * time.Second); return test.commit }
+			b, r := setup(t, idempotency.WithRetries(0)), newRouter(t)
+			b.store.commit = func(context.Context) error { <-time.After(5 * time.Second); return nil }
 			if test.timeout > 0 {
 				r.AddMiddleware(middleware.Timeout(test.timeout))
 			}
@@ -293,8 +288,11 @@ func TestHandlerThatIsCutShort(t *testing.T) {
 			}
 			wait(2 * time.Hour)
 
-			require.Len(t, logs.With("level=ERROR", cutShort, "subscriber=shipping", "event_id=e1"), test.lines)
-			require.Equal(t, test.commit == nil, slices.Contains(b.outcomes(), idempotency.Processed))
+			last := b.observed()[len(b.observed())-1]
+			require.Equal(t, test.want, last.Outcome)
+			if test.want != idempotency.Processed {
+				require.ErrorContains(t, last.Err, cutShort)
+			}
 		})
 	}
 }

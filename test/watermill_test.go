@@ -17,13 +17,14 @@ func TestRetryBehindTimeout(t *testing.T) {
 	}
 
 	inBubble(t, "IsLoggedBeforeAnyFailure", func(t *testing.T) {
-		b := setup(t, subscriber)
+		b, r := setup(t), newRouter(t)
+		b.Install(r.Router)
+		r.addConsumer("shipping", "orders", retried(createLabel))
+		r.start(t)
 
-		for _, id := range []string{"1", "2"} {
-			_, err := b.Middleware.Middleware(retried(createLabel))(order(id))
-			require.NoError(t, err)
-		}
+		r.publish(t, "orders", orders("1", "2")...)
 
+		require.Len(t, b.store.Effects(), 2)
 		require.Len(t, b.logs.All(), 1)
 		require.Contains(t, b.logs.All()[0], "Retry runs inside the transaction")
 	})

@@ -35,6 +35,20 @@ func TestRefactoredWatermill(t *testing.T) {
 
 		require.Contains(t, testWith(t, dir, "TestReturnedMessages"), "this version of Watermill starts handlers in an unexpected way")
 	})
+
+	t.Run("GetsNoMessages", func(t *testing.T) {
+		t.Parallel()
+		const (
+			decorate = "if err := r.decorateHandlerPublisher(h)"
+			read     = "middlewares := append([]middleware{}, r.middlewares...)"
+		)
+		dir := copyWatermill(t, decorate, read+"\n"+decorate, read, "")
+
+		output := testWith(t, dir, "TestInstallLogsNothing")
+
+		require.Contains(t, output, "the router hasn't applied the middleware to it")
+		require.Contains(t, output, "effects: 0")
+	})
 }
 
 const watermillModule = "github.com/ThreeDotsLabs/watermill"

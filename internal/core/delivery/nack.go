@@ -3,7 +3,10 @@ package delivery
 import (
 	"context"
 
+	"github.com/ThreeDotsLabs/watermill"
+
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
@@ -16,6 +19,12 @@ func (d *delivery) nack(err error) {
 	d.watch.ReportNack(err)
 	d.report(event.Returned, err)
 	d.expectRedelivery(err)
+
+	// A handler that returned nil gives nobody else a reason to expect a second run.
+	if fault.IsIncomplete(err) {
+		fields := d.Info().Fields().Add(watermill.LogFields{"err": err.Error()})
+		d.runner.Logger.Info("idempotency: unfinished event goes back to the broker", fields)
+	}
 
 	// No broker redelivers the message of a nested handler, so its caller has to fail instead.
 	// MarkRollback only returns an error if the caller has already finished.

@@ -33,8 +33,8 @@ func (c *Context) NoteStored(table, topic string, separateTx any, messages []*me
 	return c.noteOutgoing(outgoingKey{outbox: table, topic: topic, separateTx: separateTx}, messages)
 }
 
-// CheckReturned returns an error if a returned message has the same topic and event ID as one that
-// the handler has stored in an outbox.
+// CheckReturned returns an error if a returned message has the same topic and event ID as another of
+// the handler's outgoing messages.
 func (c *Context) CheckReturned(topic string, messages []*message.Message) error {
 	return c.noteOutgoing(outgoingKey{outbox: anyOutbox, topic: topic}, messages)
 }

@@ -11,7 +11,6 @@ import (
 func TestLabelsKeepTheirReleasedValues(t *testing.T) {
 	t.Parallel()
 	for label, released := range map[logs.Label]string{
-		logs.LateInstall:            "Install has no effect after router.Run",
 		logs.UnknownRollbackID:      "WithStatementRollback names a subscriber ID that no handler has",
 		logs.UnknownIsolatedID:      "WithIsolation names a subscriber ID that no handler has",
 		logs.CannotPause:            "WithPause cannot find a handler, which therefore ignores pauses",
@@ -24,19 +23,11 @@ func TestLabelsKeepTheirReleasedValues(t *testing.T) {
 		logs.InnerRetry:             "middleware.Retry runs inside the transaction and may commit the writes of a failed run",
 		logs.SelfWait:               "handler waits for itself",
 		logs.ByteOrderMark:          "a byte order mark changes the ID of a CloudEvent, so repeats may be processed twice",
-		logs.OuterTx:                "other middleware has a transaction open that commits after the claim, so a crash can lose the event",
 		logs.UnusedTx:               "no handler has used the event's transaction yet",
 		logs.NoContext:              "statement ran without the message's context, outside the event's transaction",
-		logs.KeptConn:               "a Conn or Tx was first used without the message's context, so a retry repeats its writes",
 		logs.OtherStore:             "handler wrote through the DB of another store, so a retry repeats that write",
-		logs.NoMessageContext:       "message was published without the handler's context, so it leaves before the commit",
 		logs.TooLate:                "statement or message was refused, because its handler had returned, and the event counts as processed",
-		logs.RefusedMessage:         "outbox refused a message, and its handler went on without it",
 		logs.RepublishedEvent:       "handler published its own event ID to its own topic, where it is skipped as a duplicate or refused",
-		logs.SameOutgoingID:         "two messages of one event have the same topic and event ID, so a consumer takes only one",
-		logs.RefusedWithoutContext:  "outbox refused a message without the handler's context",
-		logs.RefusedStatement:       "statement or transaction was refused, and its handler went on without it",
-		logs.OverlappingTx:          "a rollback also undid a committed transaction inside it",
 		logs.GuessedSerializable:    "events now run as Serializable, which can repeat and deadlock their handler",
 		logs.NoIsolation:            "no default isolation level is named, so handlers may run again as Serializable and deadlock",
 		logs.IgnoredLimits:          "limits on store.DB() are ignored",
@@ -70,7 +61,7 @@ func TestLabelDoesNotDependOnTheLine(t *testing.T) {
 	t.Parallel()
 	const line = "idempotency: other words; other advice"
 
-	require.Equal(t, line, logs.RecordMistake(logs.LateInstall, line))
+	require.Equal(t, line, logs.RecordMistake(logs.EarlyAck, line))
 
-	require.Equal(t, []string{string(logs.LateInstall)}, logs.Mistakes())
+	require.Equal(t, []string{string(logs.EarlyAck)}, logs.Mistakes())
 }
