@@ -58,6 +58,12 @@ var unaware = map[string]func(ctx context.Context){
 		}
 		<-time.After(slowWork)
 	},
+	"HasFinishedWithTheDeadline": func(ctx context.Context) {
+		request, cancel := context.WithCancel(ctx)
+		_, _ = request.Deadline()
+		cancel()
+		<-time.After(slowWork)
+	},
 	"HasFinishedWithADerivedContext": func(ctx context.Context) {
 		_ = lookUp(ctx, step)
 		_ = lookUp(context.WithValue(ctx, traceKey{}, 1), step)
