@@ -17,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/finaltest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/lostworktest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/migrationtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
@@ -105,6 +106,11 @@ func TestCanceledStatements(t *testing.T) {
 func TestPassingFaults(t *testing.T) {
 	t.Parallel()
 	unprotectedtest.RunPassingFaults(t, bothStores)
+}
+
+func TestLostWork(t *testing.T) {
+	t.Parallel()
+	lostworktest.Run(t, bothStores)
 }
 
 func TestFinalFailures(t *testing.T) {

@@ -41,6 +41,7 @@ func Run(t *testing.T, e Engine, drivers dbtest.Drivers) {
 	drivers.Run(t, dbtest.Scenarios{
 		"DB":                       e.testDB,
 		"NestedTransactionsOfGORM": e.testNestedTransactionsOfGORM,
+		"CallbacksOfGORM":          e.testCallbacksOfGORM,
 	})
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"StatementWithoutContext": e.testStatementWithoutContext})
 }
@@ -202,4 +203,40 @@ func (e Engine) testNestedTransactionsOfGORM(t *testing.T, d dbtest.Driver) {
 
 	require.NoError(t, err)
 	dbtest.RequireEffects(t, s.Backend, map[string]int{"nested": 2, "label": 4})
+}
+
+// A hook or a repository registers a callback next to its write, without knowing who rolls back.
+func (e Engine) testCallbacksOfGORM(t *testing.T, d dbtest.Driver) {
+	s := d.Open(t)
+	orm, err := gorm.Open(e.GORM(s.DB()))
+	require.NoError(t, err)
+	var called []string
+
+	err = s.Subscribe(t, func(ctx context.Context, _ *sql.DB) error {
+		create := func(name string, then func(tx *gorm.DB) error) func(tx *gorm.DB) error {
+			return func(tx *gorm.DB) error {
+				require.NoError(t, tx.Create(&label{Name: name}).Error)
+				require.NoError(t, idempotency.AfterCommit(ctx, func(context.Context) error {
+					called = append(called, name)
+					return nil
+				}))
+				return then(tx)
+			}
+		}
+		keep, undo := func(*gorm.DB) error { return nil }, func(*gorm.DB) error { return io.EOF }
+
+		require.ErrorIs(t, orm.WithContext(ctx).Transaction(create("undone", func(tx *gorm.DB) error {
+			return cmp.Or(tx.Transaction(create("undone with its parent", keep)), io.EOF)
+		})), io.EOF)
+
+		return orm.WithContext(ctx).Transaction(create("outer", func(tx *gorm.DB) error {
+			require.NoError(t, tx.Transaction(create("before", keep)))
+			require.ErrorIs(t, tx.Transaction(create("undone alone", undo)), io.EOF)
+			return tx.Transaction(create("after", keep))
+		}))
+	})("1")
+
+	require.NoError(t, err)
+	dbtest.RequireEffects(t, s.Backend, map[string]int{"outer": 1, "before": 1, "after": 1})
+	require.Equal(t, []string{"outer", "before", "after"}, called)
 }

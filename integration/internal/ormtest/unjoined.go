@@ -2,11 +2,10 @@ package ormtest
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"testing"
 
-	"github.com/ThreeDotsLabs/watermill"
-	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 	"gorm.io/gorm"
 
@@ -22,17 +21,9 @@ func (e Engine) testStatementWithoutContext(t *testing.T, d dbtest.Driver) {
 	caching, err := gorm.Open(e.GORM(s.DB()), &gorm.Config{PrepareStmt: true, SkipDefaultTransaction: true})
 	require.NoError(t, err)
 	unrelated := t.Context()
-	warnings := func(handler func(ctx context.Context) error) []string {
-		log := &logtest.Log{}
-		idem, err := idempotency.New(s.Store, idempotency.WithSubscriberID(watermill.NewUUID()),
-			idempotency.WithLogger(log.Logger()))
-		require.NoError(t, err)
-		handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) { return nil, handler(msg.Context()) })
-		for _, id := range []string{"1", "2"} {
-			_, err := handle(message.NewMessage(id, nil))
-			require.NoError(t, err)
-		}
-		return log.With("without the message's context")
+	log := &logtest.Log{}
+	deliver := func(handler func(ctx context.Context) error) error {
+		return s.Subscribe(t, func(ctx context.Context, _ *sql.DB) error { return handler(ctx) }, idempotency.WithLogger(log.Logger()))("1")
 	}
 
 	for name, write := range map[string]func(ctx context.Context) error{
@@ -50,12 +41,22 @@ func (e Engine) testStatementWithoutContext(t *testing.T, d dbtest.Driver) {
 			return err
 		},
 	} {
-		require.Empty(t, warnings(write), name)
-		lines := warnings(func(ctx context.Context) error { return errors.Join(write(ctx), write(unrelated)) })
-		require.Len(t, lines, 1, name)
-		require.Contains(t, lines[0], "unjoined.go:", name)
+		s.Exec(t, "delete from effect")
+		require.NoError(t, deliver(write), name)
+
+		err := deliver(func(ctx context.Context) error {
+			_, _ = write(ctx), write(unrelated)
+			return nil
+		})
+
+		require.Regexp(t, `ormtest/unjoined.go:\d+: a handler's write needs the message's context`, err, name)
+		require.Equal(t, 1, dbtest.SelectInt(t, s.Pool, "select count(*) from effect"), name)
 	}
 
 	other := d.Open(t).DB()
-	require.Empty(t, warnings(func(context.Context) error { _, err := other.ExecContext(unrelated, "delete from effect"); return err }))
+	err = deliver(func(context.Context) error { return dbtest.ErrorOf(other.ExecContext(unrelated, "delete from effect")) })
+	require.ErrorContains(t, err, "needs the message's context")
+
+	require.NoError(t, deliver(func(context.Context) error { return orm.Find(&[]label{}).Error }))
+	require.Len(t, log.With("without the message's context", "ormtest/unjoined.go:"), 1)
 }

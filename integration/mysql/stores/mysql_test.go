@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/finaltest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/lostworktest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/migrationtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/ormtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
@@ -113,6 +114,11 @@ func TestCanceledStatements(t *testing.T) {
 func TestPassingFaults(t *testing.T) {
 	t.Parallel()
 	unprotectedtest.RunPassingFaults(t, dbtest.Drivers{dbtest.MySQL})
+}
+
+func TestLostWork(t *testing.T) {
+	t.Parallel()
+	lostworktest.Run(t, drivers)
 }
 
 func TestFinalFailures(t *testing.T) {
