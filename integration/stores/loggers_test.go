@@ -11,7 +11,6 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -56,21 +55,4 @@ func TestLinesOfTheStartReachTheGivenLogger(t *testing.T) {
 			require.Len(t, global.With("level=WARN", old), 1)
 		})
 	}
-}
-
-func TestDroppedTransactionReachesTheMiddlewaresLogger(t *testing.T) {
-	t.Parallel()
-	log := &logtest.Log{}
-	deliver := dbtest.PGX.Open(t).Subscribe(t, func(ctx context.Context, db *sql.DB) error {
-		outer, err := db.BeginTx(ctx, nil)
-		require.NoError(t, err)
-		require.NoError(t, dbtest.ErrorOf(outer.ExecContext(ctx, dbtest.WriteLabel)))
-		inner, err := db.BeginTx(ctx, nil)
-		require.NoError(t, err)
-		return errors.Join(dbtest.ErrorOf(inner.ExecContext(ctx, dbtest.WriteLabel)), inner.Commit(), outer.Rollback())
-	}, idempotency.WithSubscriberID("shipping"), idempotency.WithLogger(log.Logger()))
-
-	require.NoError(t, deliver("1"))
-
-	require.Len(t, log.With("level=ERROR", "also undid a committed transaction", "subscriber=shipping", "event_id=1"), 1)
 }

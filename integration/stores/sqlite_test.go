@@ -38,7 +38,7 @@ func TestKeptConn(t *testing.T) {
 		t.Cleanup(func() { require.NoError(t, conn.Close()) })
 		return conn
 	}
-	const line = "first used without the message's context"
+	const line = "statement ran without the message's context"
 	conn := keep()
 	statement := dbtest.WriteLabel
 	deliver := s.Subscribe(t, func(ctx context.Context, _ *sql.DB) error { return dbtest.ErrorOf(conn.ExecContext(ctx, statement)) },
@@ -52,6 +52,10 @@ func TestKeptConn(t *testing.T) {
 	require.NoError(t, dbtest.ErrorOf(conn.ExecContext(t.Context(), "create temp table own (n integer)")))
 	require.NoError(t, errors.Join(deliver("3"), deliver("4")))
 	require.Len(t, log.With(line), 1)
+
+	statement = dbtest.WriteLabel
+	require.ErrorContains(t, deliver("5"), "needs the message's context")
+	dbtest.RequireEffects(t, s.Backend, map[string]int{"label": 1})
 }
 
 // scannerFunc is a [sql.Scanner] that ignores the column.

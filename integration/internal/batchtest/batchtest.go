@@ -192,16 +192,13 @@ func requireParked(t *testing.T, b backend, want map[string]parking.State) {
 
 // A claim that stayed would make its event count as processed, although the handler has failed.
 func testHandlerCommitsAndFails(t *testing.T, d dbtest.Driver) {
-	b, commit, isFixed := open(t, d), "delete from effect where false; commit", false
-	if b.Is("MySQL") {
-		commit = "call implicit_commit()"
-	}
+	b, isFixed := open(t, d), false
 	s := start(t, b.store, func(msgs []*message.Message) error {
 		if isFixed {
 			return b.write(msgs)
 		}
 		isFixed = true
-		return errors.Join(b.exec(msgs[len(msgs)-1].Context(), commit), errPaper)
+		return errors.Join(b.commit(msgs[len(msgs)-1].Context()), errPaper)
 	})
 
 	require.Equal(t, []string{"a", "b", "c"}, s.deliver("a", "b", "c"))

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
@@ -34,6 +35,8 @@ type backend struct {
 	// exec executes a statement through store.DB(), and inTx does so in a repository's transaction.
 	exec func(ctx context.Context, statement string) error
 	inTx func(ctx context.Context, statement string, commits bool) error
+	// commit commits the event's transaction in a way that the store can't refuse.
+	commit func(ctx context.Context) error
 }
 
 func open(t *testing.T, d dbtest.Driver) backend {
@@ -65,6 +68,12 @@ func onSQL(s dbtest.Subject) backend {
 			}
 			return tx.Commit()
 		},
+		commit: func(ctx context.Context) error {
+			if s.Is("MySQL") {
+				return dbtest.ErrorOf(s.DB().ExecContext(ctx, "call implicit_commit()"))
+			}
+			return sqltest.ExecOnDriver(ctx, s.DB(), "delete from effect where false; commit")
+		},
 	}
 }
 
@@ -86,6 +95,13 @@ func onPgxpool(t *testing.T, s dbtest.Subject, config *pgxpool.Config, opts ...p
 				return errors.Join(err, tx.Rollback(ctx))
 			}
 			return tx.Commit(ctx)
+		},
+		commit: func(ctx context.Context) error {
+			tx, err := idempotency.TxFromContext[pgx.Tx](ctx)
+			if err != nil {
+				return err
+			}
+			return dbtest.ErrorOf(tx.Conn().Exec(ctx, "commit"))
 		},
 	}
 }

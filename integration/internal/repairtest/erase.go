@@ -42,6 +42,7 @@ func erasure(t *testing.T, d dbtest.Driver) {
 				mail.Metadata.Set("to", address)
 			}
 			reminder := mail.CopyWithContext()
+			reminder.UUID = "2"
 			delay.Message(reminder, delay.For(time.Hour))
 			return cmp.Or(dbtest.ErrorOf(welcome.Once(ctx, address, address)), box.Publish("mails", mail, reminder))
 		})("signed-up/" + address)

@@ -16,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -54,6 +55,13 @@ func (s *script) exec(text string) (affected int64) {
 		affected, s.err = result.RowsAffected()
 	}
 	return affected
+}
+
+// execOnDriver is like exec, but the store doesn't see the statement.
+func (s *script) execOnDriver(text string) {
+	if s.err == nil {
+		s.err = sqltest.ExecOnDriver(s.ctx, s.db, text)
+	}
 }
 
 func (s *script) inTx(level sql.IsolationLevel, do func()) {

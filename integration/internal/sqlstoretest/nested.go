@@ -76,14 +76,16 @@ func testReadCommittedAfterSerializable(t *testing.T, d dbtest.Driver) {
 func testHandlerCommitsAndFails(t *testing.T, d dbtest.Driver) {
 	s := d.Open(t)
 	commits := [][]string{{"delete from effect where false; commit"}}
+	exec := (*script).execOnDriver
 	if s.Is("MySQL") {
+		exec = func(s *script, text string) { s.exec(text) }
 		commits = [][]string{{"call implicit_commit()"}, {"prepare p from 'commit'", "execute p"}, {"set autocommit = 0", "set autocommit = 1"}}
 	}
 	for i, statements := range commits {
 		errHandler := errors.New("out of paper")
 		handler := func(s *script) {
 			for _, statement := range statements {
-				s.exec(statement)
+				exec(s, statement)
 			}
 			require.NoError(t, s.err)
 			s.err = errHandler
@@ -115,7 +117,7 @@ func testMySQLTransactionsAfterAProcedureThatCommits(t *testing.T, d dbtest.Driv
 
 func testHandlerRollsBackAndWrites(t *testing.T, d dbtest.Driver) {
 	s := d.Open(t)
-	err := s.Subscribe(t, scripted(func(s *script) { s.exec("rollback"); s.exec(dbtest.WriteLabel) }))("1")
+	err := s.Subscribe(t, scripted(func(s *script) { s.execOnDriver("rollback"); s.exec(dbtest.WriteLabel) }))("1")
 
 	require.ErrorIs(t, err, idempotency.ErrTxEnded)
 	dbtest.RequireEffects(t, s.Backend, map[string]int{})

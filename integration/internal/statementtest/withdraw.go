@@ -13,16 +13,21 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 )
 
 // The handler commits its claim and then fails. If the claim stayed, a replay would be skipped.
 func testWithdrawalIsRetried(t *testing.T, d dbtest.Driver) {
 	db := open(t, d)
 	t.Cleanup(func() { require.NoError(t, db.store.DB().Close()) })
-	commit := "delete from idempotency_failure where false; commit"
+	commit := func(ctx context.Context) error {
+		return sqltest.ExecOnDriver(ctx, db.store.DB(), "delete from idempotency_failure where false; commit")
+	}
 	if d.Is("MySQL") {
 		db.exec(t, "create procedure implicit_commit() drop table if exists nothing")
-		commit = "call implicit_commit()"
+		commit = func(ctx context.Context) error {
+			return dbtest.ErrorOf(db.store.DB().ExecContext(ctx, "call implicit_commit()"))
+		}
 	}
 
 	idem, err := idempotency.New(db.store, idempotency.WithSubscriberID("shipping"), idempotency.WithLogger(watermill.NopLogger{}))
@@ -30,7 +35,7 @@ func testWithdrawalIsRetried(t *testing.T, d dbtest.Driver) {
 	runs := 0
 	handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
 		runs++
-		require.NoError(t, dbtest.ErrorOf(db.store.DB().ExecContext(msg.Context(), commit)))
+		require.NoError(t, commit(msg.Context()))
 		return nil, errors.New("out of paper")
 	})
 

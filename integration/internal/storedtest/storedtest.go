@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -183,18 +184,28 @@ func testParked(t *testing.T, d dbtest.Driver) {
 func testOutbox(t *testing.T, d dbtest.Driver) {
 	s := d.Open(t)
 	box, broker := outboxtest.Open(t, s.Pool), outboxtest.NewBroker()
-	var want []*message.Message
-	handle := newMiddleware(t, storeOf(t, d, s)).Middleware(func(event *message.Message) ([]*message.Message, error) {
-		for _, msg := range draw() {
+	idem := newMiddleware(t, storeOf(t, d, s))
+	isUTF8 := func(msg *message.Message) bool { return utf8.ValidString(fmt.Sprint(msg.Metadata)) }
+
+	_, err := idem.Middleware(func(event *message.Message) ([]*message.Message, error) {
+		for _, msg := range slices.DeleteFunc(draw(), isUTF8) {
 			msg.SetContext(event.Context())
-			if err := box.Publish("labels", msg); utf8.ValidString(fmt.Sprint(msg.Metadata)) {
-				require.NoError(t, err)
-				want = append(want, msg)
-			} else {
-				require.ErrorContains(t, err, "not UTF-8")
-			}
+			require.ErrorContains(t, box.Publish("labels", msg), "not UTF-8")
 		}
 		require.ErrorContains(t, box.Publish("\xc3", message.NewMessageWithContext(event.Context(), "\xa9", nil)), "not UTF-8", "the halves of one letter")
+		return nil, nil
+	})(message.NewMessage("refused", nil))
+	require.ErrorContains(t, err, "not UTF-8")
+
+	var want []*message.Message
+	handle := idem.Middleware(func(event *message.Message) ([]*message.Message, error) {
+		for _, msg := range draw() {
+			if isUTF8(msg) {
+				msg.SetContext(event.Context())
+				require.NoError(t, box.Publish("labels", msg))
+				want = append(want, msg)
+			}
+		}
 		return nil, nil
 	})
 

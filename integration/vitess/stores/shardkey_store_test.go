@@ -29,7 +29,7 @@ func TestVitessShardsStore(t *testing.T) {
 				s := &spread{Shop: shared}
 				return storetest.Backend{
 					Store: s, Write: s.write, Effects: s.effects,
-					EndByHand: map[string]func(ctx context.Context, tx any) error{"rollback": sqltest.Execute("rollback")},
+					EndByHand: map[string]func(ctx context.Context, tx any) error{"rollback": shared.OnDriver("rollback")},
 				}
 			})
 		})

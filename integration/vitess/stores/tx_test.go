@@ -179,7 +179,7 @@ func TestVitessSessionKeepsItsSettings(t *testing.T) {
 
 	// After a handler has ended its transaction, the store saves the produced messages in one of its own.
 	tx := dbtest.Claim(t, s.Backend, "2")
-	require.NoError(t, sqltest.Execute("rollback")(ctx, tx.Raw()))
+	require.NoError(t, s.OnDriver("rollback")(ctx, tx.Raw()))
 	require.ErrorIs(t, tx.Commit(ctx, nil), idempotency.ErrTxEnded)
 	require.Equal(t, want, settings())
 }

@@ -81,6 +81,9 @@ func TestVitessStore(t *testing.T) {
 				// Vitess refuses these statements.
 				delete(b.EndByHand, "a procedure that commits")
 				delete(b.EndByHand, "rollback and chain")
+				// These two are left to the tests on MySQL.
+				delete(b.EndByHand, "commit")
+				delete(b.EndByHand, "commit and chain")
 				b.Disconnect = killBehindTablet(t)
 				return b
 			})
