@@ -38,27 +38,23 @@ const (
 	maxDecorators = 16
 )
 
-// safetyOf classifies a publisher by its type name, unwrapping decorators through their exported
-// fields. If a dependency renames a safe publisher, it becomes unknown, and Shutdown leaves the
-// messages in the table.
+// safetyOf classifies a publisher. Safe ones are recognized by their type names, so if a dependency
+// renames one, it becomes unknown, and Shutdown leaves the messages in the table.
 func safetyOf(publisher message.Publisher) publisherSafety {
+	if compat.ReachesGoChannel(publisher) {
+		return dropsMessages
+	}
+
 	value := reflect.Indirect(reflect.ValueOf(publisher))
-	hasUnknownDecorator := false
-
 	for depth := 0; depth < maxDecorators && value.Kind() == reflect.Struct; depth++ {
-		if compat.IsGoChannel(value) {
-			return dropsMessages
-		}
-
 		typeName := value.Type().PkgPath() + "." + value.Type().Name()
-		if !hasUnknownDecorator && safePublisherTypes.MatchString(typeName) {
+		if safePublisherTypes.MatchString(typeName) {
 			return keepsMessages
 		}
-
-		// An unknown decorator can't be proven safe, but it may still turn out to wrap a GoChannel.
 		if typeName != transformDecoratorType {
-			hasUnknownDecorator = true
+			break
 		}
+
 		value = reflect.Indirect(innerPublisher(value))
 	}
 

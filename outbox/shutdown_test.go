@@ -93,9 +93,11 @@ func TestShutdownForwardsOnlyToSafePublishers(t *testing.T) {
 			{service, transformed(channel()), false},
 			{service, decorator{channel()}, false},
 			{service, opaque{channel()}, false},
+			{service, opaque{table()}, false},
 			{job, opaque{table()}, true},
 			{job, &decorator{table()}, true},
 			{job, channel(), false},
+			{job, opaque{channel()}, false},
 			{job, &decorator{transformed(channel())}, false},
 			{endedJob, table(), true},
 			{endedJob, opaque{channel()}, false},
@@ -130,8 +132,10 @@ func TestShutdownForwardsOnlyToSafePublishers(t *testing.T) {
 			} else {
 				require.Equal(t, 2, s.waiting(t), "%+v", test)
 				require.Len(t, log.With("messages=2"), 1)
-				if _, isOwn := test.to.(opaque); isOwn {
-					require.Len(t, log.With("Start(context.Background(), nil)"), 1)
+				if own, isOwn := test.to.(opaque); isOwn {
+					// Opting in can't help with a GoChannel.
+					_, isChannel := own.next.(*gochannel.GoChannel)
+					require.Equal(t, !isChannel, len(log.With("Start(context.Background(), nil)")) == 1)
 				}
 				s.exec(t, "delete from {table}")
 			}

@@ -52,6 +52,6 @@ func TestRequeuerPassesEachCopy(t *testing.T) {
 
 		r.publish(t, "failed", order("1"), order("1"))
 
-		require.Len(t, out.uuids(), 2, "add the Requeuer's new name to the relays of package compat")
+		require.Len(t, out.uuids(), 2)
 	})
 }

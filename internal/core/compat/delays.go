@@ -22,7 +22,7 @@ func IgnoresDelays(pub message.Publisher) bool {
 		}
 
 		hasDefaultSchema := strings.HasPrefix(sqlSchemaName(v), "Default")
-		return hasDefaultSchema || IsGoChannel(v) || packagesWithoutDelays.MatchString(v.Type().PkgPath())
+		return hasDefaultSchema || isGoChannel(v) || packagesWithoutDelays.MatchString(v.Type().PkgPath())
 	})
 }
 

@@ -64,7 +64,7 @@ func HandlerNames(router *message.Router) []string {
 // ReachesGoChannel reports whether pub is a GoChannel or wraps one, as decorators and the outbox's
 // publisher do.
 func ReachesGoChannel(pub message.Publisher) bool {
-	return reaches(pub, IsGoChannel)
+	return reaches(pub, isGoChannel)
 }
 
 // PublisherField returns the first field of the given type in pub, or in a publisher that it wraps.
