@@ -2,12 +2,14 @@ package outbox_test
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"maps"
 	"testing"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
+	watermillsql "github.com/ThreeDotsLabs/watermill-sql/v3/pkg/sql"
 	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
@@ -17,16 +19,36 @@ import (
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
+// ignoringDelays disguises b as a wrapper around a publisher that's known to ignore delays.
+func ignoringDelays(t *testing.T, b *broker) message.Publisher {
+	t.Helper()
+	known, err := watermillsql.NewPublisher(&sql.DB{}, watermillsql.PublisherConfig{SchemaAdapter: watermillsql.DefaultPostgreSQLSchema{}}, nil)
+	require.NoError(t, err)
+	return disguised{Publisher: known, publish: b.Publish}
+}
+
+type disguised struct {
+	message.Publisher
+	publish func(topic string, messages ...*message.Message) error
+}
+
+func (d disguised) Publish(topic string, messages ...*message.Message) error {
+	return d.publish(topic, messages...)
+}
+
 func TestDelayMetadataReachesOnlyThoseWhoNeedIt(t *testing.T) {
 	t.Parallel()
-	for _, reader := range []string{"Nobody", "Broker", "DelayOnError"} {
+	for _, reader := range []string{"Nobody", "Broker", "UnknownBroker", "DelayOnError"} {
 		t.Run(reader, func(t *testing.T) {
 			t.Parallel()
 			inBothOrders(t, func(t *testing.T, order outbox.Option) {
 				s, broker := setup(t), newBroker()
-				var destination message.Publisher = broker
-				if reader == "Broker" {
-					destination, _ = delay.NewPublisher(broker, delay.PublisherConfig{AllowNoDelay: true})
+				destination := ignoringDelays(t, broker)
+				switch reader {
+				case "Broker":
+					destination, _ = delay.NewPublisher(destination, delay.PublisherConfig{})
+				case "UnknownBroker":
+					destination = broker
 				}
 				publisher := s.startJob(t, destination, order, outbox.WithDelays())
 				bare, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema), outbox.WithDelays())
@@ -162,7 +184,7 @@ func TestReturnedMessagesKeepTheirOwnDelays(t *testing.T) {
 	}{{-time.Hour, true}, {time.Hour, true}, {time.Hour, false}} {
 		pgtest.Simulate(t, func(t *testing.T) {
 			s, broker := setup(t), newBroker()
-			publisher := s.openPublisher(t, broker, outbox.WithDelays())
+			publisher := s.openPublisher(t, ignoringDelays(t, broker), outbox.WithDelays())
 			event := label(t.Context(), "")
 			delay.Message(event, delay.For(test.inherited))
 
@@ -216,12 +238,12 @@ func TestOnlyAServedDelayIsRemoved(t *testing.T) {
 			{without, without, -time.Hour, "-1h0m0s"},
 			{with, without, -time.Hour, ""},
 		} {
-			publisher := s.openPublisher(t, broker, test.stores...)
+			publisher := s.openPublisher(t, ignoringDelays(t, broker), test.stores...)
 			tx := s.begin(t)
 			require.NoError(t, publisher.Publish("labels", reminder(outbox.InTx(t.Context(), tx), test.after)))
 			require.NoError(t, tx.Commit())
 
-			s.startJob(t, broker, test.forwards...).end(t)
+			s.startJob(t, ignoringDelays(t, broker), test.forwards...).end(t)
 
 			require.Equal(t, test.want, broker.receive(t, 1)[0].Metadata.Get(delay.DelayedForKey), i)
 		}

@@ -83,7 +83,7 @@ func TestDelayedMessageKeepsItsContent(t *testing.T) {
 			s := setup(t)
 			s.exec(t, "alter table {table} alter payload type "+payloadType+" using null")
 			broker := newBroker()
-			publisher := s.startJob(t, broker, outbox.WithDelays())
+			publisher := s.startJob(t, ignoringDelays(t, broker), outbox.WithDelays())
 			addTrace := func(_ context.Context, metadata message.Metadata) message.Metadata {
 				metadata.Set("traceparent", "00-1")
 				return metadata

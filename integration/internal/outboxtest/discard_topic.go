@@ -16,6 +16,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/stretchr/testify/require"
 
@@ -262,8 +263,8 @@ func testSavesWhatItDeletes(t *testing.T, s *topicService) {
 
 // No command reads the saved file, so this test publishes its messages again as a user would.
 func testSavesDueTimes(t *testing.T, s *topicService) {
-	// Unlike a bare Outbox, a Publisher removes the delay from the metadata that it stores.
-	publisher, err := outbox.NewPublisher(t.Context(), s.db, NewBroker(), outbox.WithDelays())
+	// Unlike a bare Outbox, a Publisher whose broker ignores delays removes them from the metadata that it stores.
+	publisher, err := outbox.NewPublisher(t.Context(), s.db, gochannel.NewGoChannel(gochannel.Config{}, nil), outbox.WithDelays())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, publisher.Shutdown()) })
 

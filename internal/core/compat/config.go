@@ -72,7 +72,7 @@ func collectConfigs(v reflect.Value, depth int) (configs []config, isKnown bool)
 		case field.Type() == reflect.TypeFor[Boundary]():
 			return nil, false
 
-		case leadsToSubscriber(field.Type(), map[reflect.Type]bool{}):
+		case leadsTo(subscriberType, field.Type(), map[reflect.Type]bool{}):
 			// The wrapper may use subscribers that we can't inspect.
 			return nil, false
 		}
@@ -92,26 +92,26 @@ func adapterOf(t reflect.Type) (string, bool) {
 	return adapter, true
 }
 
-// leadsToSubscriber reports whether a value of type t can hold or return a subscriber, as a map
-// from topics to subscribers does.
-func leadsToSubscriber(t reflect.Type, seen map[reflect.Type]bool) bool {
+// leadsTo reports whether a value of type t can hold or return an implementation of the interface
+// wanted, as a map from topics to subscribers does.
+func leadsTo(wanted, t reflect.Type, seen map[reflect.Type]bool) bool {
 	if seen[t] {
 		return false
 	}
 	seen[t] = true
 
-	if t.Implements(subscriberType) || reflect.PointerTo(t).Implements(subscriberType) {
+	if t.Implements(wanted) || reflect.PointerTo(t).Implements(wanted) {
 		return true
 	}
 
 	switch t.Kind() { //nolint:exhaustive // The search doesn't follow other kinds.
 	case reflect.Map, reflect.Slice, reflect.Array, reflect.Pointer:
-		return leadsToSubscriber(t.Elem(), seen)
+		return leadsTo(wanted, t.Elem(), seen)
 	case reflect.Func:
-		return t.NumOut() > 0 && leadsToSubscriber(t.Out(0), seen)
+		return t.NumOut() > 0 && leadsTo(wanted, t.Out(0), seen)
 	case reflect.Struct:
 		return slices.ContainsFunc(reflect.VisibleFields(t), func(f reflect.StructField) bool {
-			return !isPrivateToWatermill(f) && leadsToSubscriber(f.Type, seen)
+			return !isPrivateToWatermill(f) && leadsTo(wanted, f.Type, seen)
 		})
 	default:
 		return false
@@ -119,8 +119,8 @@ func leadsToSubscriber(t reflect.Type, seen map[reflect.Type]bool) bool {
 }
 
 // isPrivateToWatermill reports whether f is an unexported field of a type such as a router, a
-// handler or a CQRS processor. These hold subscribers but never hand them out, so a wrapper can't
-// use them.
+// handler or a CQRS processor. These hold subscribers and publishers but never hand them out, so a
+// wrapper can't use them.
 func isPrivateToWatermill(f reflect.StructField) bool {
 	return strings.HasPrefix(f.PkgPath, "github.com/ThreeDotsLabs/watermill/")
 }

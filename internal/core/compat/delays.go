@@ -7,6 +7,8 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
 // packagesWithoutDelays matches the adapters whose publishers never act on a delay.
@@ -15,32 +17,65 @@ var packagesWithoutDelays = regexp.MustCompile(`^github\.com/(watermill-idempote
 
 // IgnoresDelays reports whether pub is or wraps a publisher that sends every message immediately.
 func IgnoresDelays(pub message.Publisher) bool {
-	return reaches(pub, func(v reflect.Value) bool {
-		v = concrete(v)
-		if !v.IsValid() {
-			return false
-		}
-
-		hasDefaultSchema := strings.HasPrefix(sqlSchemaName(v), "Default")
-		return hasDefaultSchema || isGoChannel(v) || packagesWithoutDelays.MatchString(v.Type().PkgPath())
-	})
+	return reaches(pub, sendsImmediately)
 }
 
 // ReadsDelays reports whether pub, or the subscriber at its other end, may refuse, skip or delay a
-// message that has no delay metadata. That's true of a delay.NewPublisher, and of the queue tables
-// that watermill-sql's delayed subscribers read.
+// message that has no delay metadata, as watermill-sql's delayed Pub/Sub does. It's true unless
+// every publisher that pub leads to is known to ignore the metadata, so a publisher that we fail to
+// recognize still gets it.
 func ReadsDelays(pub message.Publisher) bool {
-	if field, ok := PublisherField(pub, reflect.TypeFor[delay.PublisherConfig]()); ok {
-		settings := config{value: field}
-		generator := settings.lookup("DefaultDelayGenerator")
-		passesThrough := fieldEquals(settings, "AllowNoDelay", true) && generator.IsValid() && generator.IsZero()
+	return readsDelays(reflect.ValueOf(pub), 0)
+}
 
-		return !passesThrough || !IgnoresDelays(pub)
+// readsDelays implements [ReadsDelays]. The depth is limited in case publishers refer to each other.
+func readsDelays(v reflect.Value, depth int) bool {
+	v = concrete(v)
+	if v.Kind() != reflect.Struct || depth > limits.MaxWrappers {
+		return true
 	}
 
-	return reaches(pub, func(v reflect.Value) bool {
-		return strings.HasSuffix(sqlSchemaName(concrete(v)), "QueueSchema")
-	})
+	isKnown := sendsImmediately(v)
+	isWrapper := false
+
+	for i := range v.NumField() {
+		field := v.Field(i)
+
+		switch {
+		case field.Type() == reflect.TypeFor[delay.PublisherConfig]():
+			if !allowsNoDelay(config{value: field}) {
+				return true
+			}
+
+		case field.Type().Implements(publisherType):
+			if readsDelays(field, depth+1) {
+				return true
+			}
+			isWrapper = true
+
+		case !isKnown && leadsTo(publisherType, field.Type(), map[reflect.Type]bool{}):
+			// The wrapper may use publishers that we can't inspect.
+			return true
+		}
+	}
+	return !isKnown && !isWrapper
+}
+
+// allowsNoDelay reports whether a delay.NewPublisher passes on a message without a delay unchanged.
+func allowsNoDelay(c config) bool {
+	generator := c.lookup("DefaultDelayGenerator")
+	return fieldEquals(c, "AllowNoDelay", true) && generator.IsValid() && generator.IsZero()
+}
+
+// sendsImmediately reports whether v is one of the publishers that are known to ignore delays.
+func sendsImmediately(v reflect.Value) bool {
+	v = concrete(v)
+	if !v.IsValid() {
+		return false
+	}
+
+	hasDefaultSchema := strings.HasPrefix(sqlSchemaName(v), "Default")
+	return hasDefaultSchema || isGoChannel(v) || packagesWithoutDelays.MatchString(v.Type().PkgPath())
 }
 
 // sqlSchemaName returns the type name of a watermill-sql publisher's schema adapter. It returns ""

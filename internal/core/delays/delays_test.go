@@ -93,6 +93,16 @@ func TestWarningNamesTheFirstIgnoredDelay(t *testing.T) {
 type (
 	decorator struct{ message.Publisher }
 
+	pair struct {
+		message.Publisher
+		Second message.Publisher
+	}
+
+	byTopic struct {
+		message.Publisher
+		Others map[string]message.Publisher
+	}
+
 	declaring struct {
 		message.Publisher
 		Support delays.Support
@@ -101,6 +111,12 @@ type (
 	// DefaultQueueSchema is a user's adapter, whose name says nothing about what it does.
 	DefaultQueueSchema struct{ watermillsql.SchemaAdapter }
 )
+
+// custom is a publisher that the library knows nothing about.
+type custom struct{}
+
+func (custom) Publish(string, ...*message.Message) error { return nil }
+func (custom) Close() error                              { return nil }
 
 func TestPublishersAreRecognizedBehindDecorators(t *testing.T) {
 	t.Parallel()
@@ -120,12 +136,16 @@ func TestPublishersAreRecognizedBehindDecorators(t *testing.T) {
 		support     delays.Support
 		readsDelays bool
 	}{
-		"nil":                {nil, delays.Unknown, false},
-		"cycle":              {cycle, delays.Unknown, false},
+		"nil":                {nil, delays.Unknown, true},
+		"cycle":              {cycle, delays.Unknown, true},
 		"GoChannel":          {channel, delays.Ignored, false},
 		"delay publisher":    {strict, delays.Ignored, true},
 		"default schema":     {withSchema(&watermillsql.DefaultMySQLSchema{}), delays.Ignored, false},
-		"user's schema":      {withSchema(DefaultQueueSchema{}), delays.Unknown, false},
+		"user's schema":      {withSchema(DefaultQueueSchema{}), delays.Unknown, true},
+		"user's publisher":   {custom{}, delays.Unknown, true},
+		"two known":          {pair{channel, channel}, delays.Ignored, false},
+		"known and unknown":  {pair{channel, custom{}}, delays.Ignored, true},
+		"known and hidden":   {byTopic{Publisher: channel}, delays.Ignored, true},
 		"outbox":             {declaring{channel, delays.Unknown}, delays.Unknown, false},
 		"outbox with delays": {declaring{channel, delays.Honored}, delays.Honored, false},
 	} {
