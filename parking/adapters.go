@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 	"reflect"
-	"strings"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -92,7 +92,7 @@ func (c retryContext) Value(key any) any {
 		}
 	}
 
-	if isWatermillSQLKey(keyType) {
+	if compat.IsWatermillSQL(key) {
 		const line = "parking: a retry has no transaction of watermill-sql, " +
 			"because retries don't go through the watermill-sql subscriber; " +
 			"use store.DB() or idempotency.TxFromContext instead of watermill-sql's TxFromContext"
@@ -100,8 +100,4 @@ func (c retryContext) Value(key any) any {
 	}
 
 	return c.Context.Value(key)
-}
-
-func isWatermillSQLKey(keyType reflect.Type) bool {
-	return keyType != nil && strings.HasPrefix(keyType.PkgPath(), "github.com/ThreeDotsLabs/watermill-sql/")
 }

@@ -15,24 +15,38 @@ import (
 // the event's transaction instead.
 //
 // The context key is private and the library doesn't import watermill-sql, so this takes
-// reflection. If the package path changes, the handler's writes silently commit separately from the
-// claim again. If the transaction's wrapper changes, the attempt fails with an error.
+// reflection. If the module's path changes, the handler's writes silently commit separately from
+// the claim again. If the transaction's wrapper changes, the attempt fails with an error.
 
 // IsWatermillSQL reports whether a context key belongs to watermill-sql.
 func IsWatermillSQL(key any) bool {
-	return strings.HasPrefix(reflect.TypeOf(key).PkgPath(), "github.com/ThreeDotsLabs/watermill-sql/")
+	return strings.HasPrefix(KeyPackage(reflect.TypeOf(key)), "github.com/ThreeDotsLabs/watermill-sql/")
+}
+
+// KeyPackage returns the path of the package that declares a context key's type, which may be nil.
+// Some packages use pointers as keys, and a pointer type has no path of its own.
+func KeyPackage(keyType reflect.Type) string {
+	if keyType == nil {
+		return ""
+	}
+	if keyType.Kind() == reflect.Pointer {
+		return keyType.Elem().PkgPath()
+	}
+	return keyType.PkgPath()
 }
 
 // ReplaceTx takes a context value that watermill-sql has set. If the value is a transaction,
 // ReplaceTx returns the event's transaction tx in the form that watermill-sql expects. Other values
 // are returned unchanged.
 func ReplaceTx(value, tx any) (any, error) {
-	if _, isTx := value.(interface{ Commit() error }); !isTx {
-		return value, nil
-	}
-
 	eventTx := reflect.ValueOf(tx)
 	subscriberTx := reflect.ValueOf(value)
+
+	// Any signature counts, so that a transaction can't slip through if its methods change.
+	isTx := subscriberTx.MethodByName("Commit").IsValid()
+	if !isTx {
+		return value, nil
+	}
 
 	// Before v4, watermill-sql stores a plain *sql.Tx.
 	if eventTx.Type() == subscriberTx.Type() {
