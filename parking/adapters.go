@@ -2,11 +2,13 @@ package parking
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"reflect"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -17,8 +19,7 @@ import (
 // the adapter it uses.
 
 // These constants mirror the values of watermill-kafka's context keys, whose type is unexported.
-// TestParkingTakesKeysAndContextFromTheSubscriber in integration/kafka checks all four against
-// v3.0.6.
+// Each key's value has a different type, so [kafkaRecordOf] notices if the keys are renumbered.
 const (
 	kafkaPartition = iota + 1
 	kafkaOffset
@@ -26,24 +27,42 @@ const (
 	kafkaRecordKey
 )
 
-// kafkaRecordOf reads the values that watermill-kafka put in a message's context. It returns nil if
-// the message isn't from Kafka.
-func kafkaRecordOf(ctx context.Context) *parked.KafkaRecord {
+// canFindContextKeys is a variable so that a test can simulate a change in package context.
+var canFindContextKeys = inbound.CanFindContextKeys
+
+var (
+	errUnknownContext = errors.New("can't read Kafka record keys with this version of Go, " +
+		"so parked events would lose them; " +
+		"build with a tested version of Go (see docs/versions.md#tested-go-and-server-versions)")
+
+	errUnknownKafkaKeys = fmt.Errorf("%w: parking can't read the record's key and position "+
+		"from this version of watermill-kafka, so a parked event would lose them; "+
+		"switch to a tested version (see docs/versions.md#tested-watermill-adapters-and-drivers)", fault.ErrSetup)
+)
+
+// kafkaRecordOf reads the values that watermill-kafka put in a message's context. The record is nil
+// if the message isn't from Kafka.
+func kafkaRecordOf(ctx context.Context) (*parked.KafkaRecord, error) {
 	keyType := inbound.KafkaKeyType(ctx)
 	if keyType == nil {
-		return nil
+		return nil, nil
+	}
+	if keyType.Kind() != reflect.Int {
+		return nil, errUnknownKafkaKeys
 	}
 
 	value := func(key int) any {
 		return ctx.Value(reflect.ValueOf(key).Convert(keyType).Interface())
 	}
 
-	partition, _ := value(kafkaPartition).(int32)
-	offset, _ := value(kafkaOffset).(int64)
-	timestamp, _ := value(kafkaTimestamp).(time.Time)
-	key, ok := value(kafkaRecordKey).([]byte)
-	if !ok {
-		return nil
+	partition, hasPartition := value(kafkaPartition).(int32)
+	offset, hasOffset := value(kafkaOffset).(int64)
+	timestamp, hasTimestamp := value(kafkaTimestamp).(time.Time)
+	key, hasKey := value(kafkaRecordKey).([]byte)
+
+	isComplete := hasPartition && hasOffset && hasTimestamp && hasKey
+	if !isComplete {
+		return nil, errUnknownKafkaKeys
 	}
 
 	return &parked.KafkaRecord{
@@ -51,7 +70,7 @@ func kafkaRecordOf(ctx context.Context) *parked.KafkaRecord {
 		Offset:    offset,
 		Timestamp: timestamp.UnixMilli(),
 		Key:       key,
-	}
+	}, nil
 }
 
 // kafkaOrderingKey returns a record's default ordering key. A record without a key uses its
@@ -79,7 +98,7 @@ type retryContext struct {
 func (c retryContext) Value(key any) any {
 	keyType := reflect.TypeOf(key)
 
-	if c.record != nil && inbound.IsKafkaKey(keyType) {
+	if c.record != nil && inbound.IsKafkaKey(keyType) && keyType.Kind() == reflect.Int {
 		switch reflect.ValueOf(key).Int() {
 		case kafkaPartition:
 			return c.record.Partition

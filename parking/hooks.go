@@ -28,6 +28,10 @@ type messageHooks struct {
 	event parked.Event
 	notes parked.Notes
 
+	// recordErr is set if the message is from Kafka but its record can't be read. The event's
+	// ordering key is then unknown, so it may neither run nor be parked.
+	recordErr error
+
 	// keyStreak is how many consecutive messages from the broker have had this ordering key.
 	keyStreak int
 
@@ -112,6 +116,9 @@ func (h *messageHooks) Retry() *parked.Leased {
 // AwaitPermit implements [parked.Hooks]. Every attempt needs a permit from the [capacity], and a
 // retry also needs a connection from the [poolLimiter].
 func (h *messageHooks) AwaitPermit(ctx context.Context, subscriberID string) (release func(), err error) {
+	if h.recordErr != nil {
+		return nil, h.recordErr
+	}
 	if err := h.checkSubscriberID(subscriberID); err != nil {
 		return nil, err
 	}

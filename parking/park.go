@@ -23,6 +23,11 @@ const (
 // Park implements [parked.Hooks]. It works out when the event should be retried, saves the event in
 // the table and logs it.
 func (h *messageHooks) Park(ctx context.Context, verdict parked.Verdict) (parked.State, error) {
+	// A message without an event ID gets here without having asked for a permit.
+	if h.recordErr != nil {
+		return "", h.recordErr
+	}
+
 	if verdict.State == parked.Behind {
 		// The events ahead may finish during the wait. Parking this one would then block the
 		// ordering key all over again, so have the middleware check once more.

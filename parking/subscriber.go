@@ -81,6 +81,10 @@ func (s *subscriber) validate() error {
 		return errors.New("the subscriber is wrapped for parking twice; wrap the broker's subscriber only once")
 	}
 
+	if !canFindContextKeys() && compat.MayBeKafka(s.inner) {
+		return errUnknownContext
+	}
+
 	if err := event.CheckID(s.name, idempotency.MaxSubscriberIDLength); err != nil {
 		term := "name"
 		if s.nameIsSubscriberID() {

@@ -183,7 +183,7 @@ func (s *subscription) newBrokerHooks(msg *message.Message) *messageHooks {
 	}
 
 	hooks := newMessageHooks(s, parked.Event{Name: s.name, Topic: s.topic, Message: original})
-	hooks.notes.Kafka = kafkaRecordOf(msg.Context())
+	hooks.notes.Kafka, hooks.recordErr = kafkaRecordOf(msg.Context())
 
 	if s.needsOrder {
 		key := s.orderingKey(msg, hooks.notes.Kafka)

@@ -116,6 +116,14 @@ func CountsDeliveries(sub message.Subscriber) bool {
 	})
 }
 
+// MayBeKafka reports whether sub could read from Kafka. That includes any subscriber that's unknown.
+func MayBeKafka(sub message.Subscriber) bool {
+	configs, isKnown := configsOf(sub)
+	return !isKnown || slices.ContainsFunc(configs, func(c config) bool {
+		return c.adapter == kafkaAdapter
+	})
+}
+
 func (c config) settings(topic string) Settings {
 	switch c.adapter {
 	case kafkaAdapter:

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/contract"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
@@ -14,14 +15,37 @@ import (
 //
 // The type is private to watermill-kafka. kafkamessage's subscriber reveals it on request, but
 // Watermill's own subscriber only ever passes its keys to context.WithValue, so we have to read
-// them from package context's private fields. If Go changes those fields, nothing is found, and
-// events parked from that subscriber lose their record key and position.
-// TestParkingTakesKeysAndContextFromTheSubscriber guards against that.
+// them from package context's private fields. If Go changes those fields, nothing is found, so
+// package parking checks [CanFindContextKeys] first.
 func KafkaKeyType(ctx context.Context) reflect.Type {
 	if keyType := reflect.TypeOf(ctx.Value(contract.KafkaKey{})); IsKafkaKey(keyType) {
 		return keyType
 	}
 
+	return findKeyType(ctx, IsKafkaKey)
+}
+
+// IsKafkaKey reports whether keyType, which may be nil, is the type of watermill-kafka's context
+// keys.
+func IsKafkaKey(keyType reflect.Type) bool {
+	return strings.HasPrefix(compat.KeyPackage(keyType), "github.com/ThreeDotsLabs/watermill-kafka/")
+}
+
+// CanFindContextKeys reports whether [KafkaKeyType] works with this version of Go. It looks for a
+// key of its own, in a context that's built the way watermill-kafka builds a message's.
+func CanFindContextKeys() bool {
+	type probeKey struct{}
+
+	ctx, cancel := context.WithCancel(context.WithValue(context.Background(), probeKey{}, true))
+	defer cancel()
+
+	isProbe := func(keyType reflect.Type) bool { return keyType == reflect.TypeFor[probeKey]() }
+	return findKeyType(ctx, isProbe) != nil
+}
+
+// findKeyType returns the type of the first key in ctx or its parents that satisfies isWanted, or
+// nil if there is none.
+func findKeyType(ctx context.Context, isWanted func(keyType reflect.Type) bool) reflect.Type {
 	current := reflect.ValueOf(ctx)
 	for range limits.MaxWrappers {
 		current = reflect.Indirect(current)
@@ -29,21 +53,12 @@ func KafkaKeyType(ctx context.Context) reflect.Type {
 			return nil
 		}
 
-		if keyType := storedKeyType(current); IsKafkaKey(keyType) {
+		if keyType := storedKeyType(current); isWanted(keyType) {
 			return keyType
 		}
 		current = parentContext(current)
 	}
 	return nil
-}
-
-// IsKafkaKey reports whether keyType, which may be nil, is the type of watermill-kafka's context
-// keys.
-func IsKafkaKey(keyType reflect.Type) bool {
-	if keyType == nil || keyType.Kind() != reflect.Int {
-		return false
-	}
-	return strings.HasPrefix(keyType.PkgPath(), "github.com/ThreeDotsLabs/watermill-kafka/")
 }
 
 // storedKeyType returns the type of the key in a struct that context.WithValue created, or nil for
