@@ -116,7 +116,7 @@ func CountsDeliveries(sub message.Subscriber) bool {
 	})
 }
 
-// MayBeKafka reports whether sub could read from Kafka. That includes any subscriber that's unknown.
+// MayBeKafka reports whether sub could read from Kafka. That includes any unknown subscriber.
 func MayBeKafka(sub message.Subscriber) bool {
 	configs, isKnown := configsOf(sub)
 	return !isKnown || slices.ContainsFunc(configs, func(c config) bool {

@@ -28,7 +28,8 @@ func ReadsDelays(pub message.Publisher) bool {
 	return readsDelays(reflect.ValueOf(pub), 0)
 }
 
-// readsDelays implements [ReadsDelays]. The depth is limited in case publishers refer to each other.
+// readsDelays implements [ReadsDelays]. The depth is limited in case publishers refer to each
+// other.
 func readsDelays(v reflect.Value, depth int) bool {
 	v = concrete(v)
 	if v.Kind() != reflect.Struct || depth > limits.MaxWrappers {
