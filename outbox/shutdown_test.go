@@ -100,7 +100,7 @@ func TestShutdownForwardsOnlyToSafePublishers(t *testing.T) {
 			{job, opaque{channel()}, false},
 			{job, &decorator{transformed(channel())}, false},
 			{endedJob, table(), true},
-			{endedJob, opaque{channel()}, false},
+			{endedJob, opaque{table()}, false},
 			{unrun, table(), false},
 		} {
 			log := &logtest.Log{}
