@@ -172,7 +172,7 @@ func (h habits) replacedPublisher(t *testing.T) {
 		return func(context.Context) error {
 			return publisher.Publish("credited", message.NewMessage(watermill.NewUUID(), nil))
 		}
-	}, "before the transaction committed", publishCure)
+	}, "the event wasn't processed", "needs the handler's context", "habits.go:")
 	h.try(t, "replaced without Start", func(a App) habit {
 		publisher := a.publisher(a.Broker)
 		return func(ctx context.Context) error { return publisher.Publish("credited", credited(ctx)) }
