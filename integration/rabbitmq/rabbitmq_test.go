@@ -2,6 +2,7 @@ package rabbitmq_test
 
 import (
 	"sync/atomic"
+	"sync"
 	"testing"
 	"time"
 
@@ -42,6 +43,38 @@ func TestBrokerGivesUpOnAnEvent(t *testing.T) {
 	s.Order(t, "2")
 
 	s.RequireProcessedOnce(t, i, "1", "2")
+}
+
+// The database goes away between the handler's last line and the commit, and then the instance stops.
+func TestHandlersAckWaitsForTheCommit(t *testing.T) {
+	t.Parallel()
+	s, acked := shoptest.Setup(t, rabbitmqtest.Quorum), make(chan struct{})
+	loseDatabase := sync.OnceFunc(func() {
+		s.Network.Down()
+		close(acked)
+	})
+	start := func() *shoptest.Instance {
+		i := s.NewInstance(t, s.Store)
+		i.Consume(t, s, "create-label", s.Orders, func(msg *message.Message) error {
+			if err := s.Write(msg.Context(), "create-label", msg.UUID); err != nil {
+				return err
+			}
+			defer loseDatabase()
+			msg.Ack()
+			return nil
+		})
+		return i
+	}
+	i := shoptest.Launch(t, start)
+	s.Order(t, "1")
+	await.Receive(t, acked)
+
+	i.Stop(t)
+	require.Empty(t, s.Effects(t))
+	s.Network.Up()
+
+	s.RequireOnce(t, shoptest.Launch(t, start), []string{"create-label"}, []string{"1"})
+	require.Empty(t, s.DeadLetters(t))
 }
 
 func TestNoEventStartsAfterALostConnection(t *testing.T) {
