@@ -14,6 +14,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 )
 
+const transactionAsSQL = "Running `BEGIN`, `COMMIT` or `ROLLBACK` as SQL"
+
 // differences has an example for each row of the manual's table, and the driver that shows it.
 var differences = map[string]struct {
 	driver  string
@@ -81,8 +83,10 @@ var differences = map[string]struct {
 	"`ReadOnly`": {"pgx", func(dbtest.Subject) step {
 		return transaction{Options: sql.TxOptions{ReadOnly: true}, Body: program{call{Text: "select n from note for update"}}}
 	}},
-	"Running `COMMIT` as SQL": {"pgx", func(dbtest.Subject) step { return call{Text: "begin; commit"} }},
-	"Running `BEGIN` as SQL":  {"mattn", func(dbtest.Subject) step { return call{Text: "begin immediate; delete from note; commit"} }},
+	transactionAsSQL: {"pgx mattn", func(dbtest.Subject) step { return call{Text: "begin; delete from note; commit"} }},
+	"Committing in a MySQL procedure or on the driver's connection": {"multi", func(dbtest.Subject) step {
+		return call{Text: "call implicit_commit()"}
+	}},
 	"`PRAGMA`": {"mattn", func(dbtest.Subject) step {
 		read := call{Text: "pragma foreign_keys", IsQuery: true}
 		return connection{Body: program{call{Text: "pragma foreign_keys = off"}, read, call{Text: "pragma foreign_keys = on"}, read}}

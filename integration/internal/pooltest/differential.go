@@ -153,7 +153,7 @@ type generator struct {
 
 // savepoint returns a name for the savepoint of a transaction.
 func (g generator) savepoint() string {
-	if !allows("Running `BEGIN` as SQL", g.isForHandler) {
+	if !allows(transactionAsSQL, g.isForHandler) {
 		*g.savepoints++
 	}
 	return fmt.Sprint("savepoint a", *g.savepoints)
@@ -179,7 +179,7 @@ func (g generator) step(t *rapid.T) step {
 	first := g.call(t, false)
 	first.IsCancelled = false
 	c := connection{Body: program{first, g.transaction(t, false)}}
-	if allows("Running `COMMIT` as SQL", g.isForHandler) && rapid.Bool().Draw(t, "discard") {
+	if allows(transactionAsSQL, g.isForHandler) && rapid.Bool().Draw(t, "discard") {
 		c.Body, c.IsDiscarded = append(c.Body, call{Text: "begin"}, g.note(t)), true
 	}
 	return c
