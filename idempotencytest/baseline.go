@@ -76,7 +76,7 @@ func (t *crashTest) checkBaselineProcessed() *finding {
 	case r.ackedEarly:
 		return &finding{
 			problem: "the event was acked before its transaction committed, so a crash could lose the event",
-			cause:   "the handler or a middleware such as InstantAck acks the message early; leave acking to the router",
+			cause:   "a middleware such as InstantAck acks the message early; leave acking to the router",
 		}
 
 	case r.hasUnprotectedHandler:
@@ -131,7 +131,8 @@ func (t *crashTest) checkBaselineWork() *finding {
 func (t *crashTest) checkBaselineMessages() *finding {
 	r := t.baseline
 
-	// A delayed message doesn't reach the broker until it's due, so only its INSERT gives it away.
+	// The outbox can't refuse a message without the context that comes from another goroutine. A
+	// delayed one doesn't reach the broker until it's due, so only its INSERT gives it away.
 	if slices.ContainsFunc(r.statements, proxy.Statement.DelaysOutsideEventTx) {
 		return &finding{
 			problem: "a delayed message was stored outside the event's transaction",

@@ -60,9 +60,14 @@ func (t *crashTest) compareWithBaseline(r *run) *finding {
 // checkProcessed checks that the run acked every event and committed as many claims as the
 // baseline.
 func (t *crashTest) checkProcessed(r *run) *finding {
+	const neverProcessed = "after a simulated failure, the event was never processed"
+
+	if r.reply != acked && len(r.setupErrors) > 0 {
+		return &finding{problem: neverProcessed, cause: r.explainUnprocessed()}
+	}
 	if r.reply != acked {
 		return &finding{
-			problem: "after a simulated failure, the event was never processed",
+			problem: neverProcessed,
 			cause: anyOf(
 				r.explainUnprocessed()+
 					"; if a failed attempt leaves changes behind, make those changes inside the event's transaction",

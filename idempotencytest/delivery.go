@@ -9,6 +9,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/batch"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 )
 
 const (
@@ -95,7 +96,8 @@ func (s *Service) subscriptionsFor(event *message.Message) []subscription {
 // batch handler groups the event, and may be nil. Package batch reads it from the message's
 // context, because that's the only way through the router.
 func (s *Service) send(sub subscription, event *message.Message, probe *batch.Probe) reply {
-	ctx, cancel := context.WithCancel(batch.WithProbe(sub.ctx, probe))
+	ctx := inbound.WithSetupProbe(batch.WithProbe(sub.ctx, probe), s.observeHold)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
 	msg := event.Copy()

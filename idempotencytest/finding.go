@@ -72,6 +72,10 @@ func (t *crashTest) explainFailedBaseline() string {
 
 // explainUnprocessed returns the most specific reason available for why an event wasn't processed.
 func (r *run) explainUnprocessed() string {
+	if len(r.setupErrors) > 0 {
+		return r.setupErrors[len(r.setupErrors)-1]
+	}
+
 	for _, stmt := range r.statements {
 		if stmt.FailedByItself() && stmt.WritesOutsideEventTx() {
 			return fmt.Sprintf("the statement %q failed with %q and %s",
@@ -142,7 +146,7 @@ func (t *crashTest) explainDiffs(r *run, diffs []scratch.Difference) string {
 	if r.scenario.shutdownAt > 0 {
 		return anyOf(
 			"a simulated shutdown canceled the handler's context; "+
-				"if the handler returns nil when that happens, return the context's error instead",
+				"when that happens, return the context's error and change nothing outside the event's transaction",
 			fixInMemoryState,
 		)
 	}

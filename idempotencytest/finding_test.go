@@ -136,8 +136,25 @@ func TestShutdownDoesNotHideACount(t *testing.T) {
 		return err
 	}))
 
-	require.Contains(t, finding, "if the handler returns nil when that happens")
+	require.Contains(t, finding, "a simulated shutdown canceled the handler's context")
 	require.Contains(t, finding, tableCure)
+}
+
+func TestIgnoredRefusalIsNamed(t *testing.T) {
+	t.Parallel()
+	for name, wrap := range subscribers {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+
+			finding := find(t, 1, consuming(wrap, func(u *uploads, _ *message.Message) error {
+				_, _ = insertRow(t.Context(), u, 1)
+				return nil
+			}))
+
+			require.Contains(t, finding, "write needs the message's context")
+			require.Contains(t, finding, "finding_test.go:")
+		})
+	}
 }
 
 func TestFailedCallIsNamed(t *testing.T) {

@@ -74,10 +74,13 @@ type observations struct {
 	// handler.
 	middlewareError string
 
+	// setupErrors has the error of each attempt that failed because of the service's setup.
+	setupErrors []string
+
 	// swallowed is the last SQL error after which a handler still returned nil.
 	swallowed proxy.SQLFailure
 
-	// gaveUp is closed when a handler has failed too often.
+	// gaveUp is closed when an event has failed too often.
 	gaveUp chan struct{}
 }
 
@@ -106,7 +109,19 @@ func (o *observations) handlerReturned(err error, failure proxy.SQLFailure) {
 		o.handlerErrors = append(o.handlerErrors, err.Error())
 	}
 
-	if hasFailedTooOften(o.handlerErrors) && !wait.IsClosed(o.gaveUp) {
+	o.giveUpIfHopelessLocked(o.handlerErrors)
+}
+
+func (o *observations) recordSetupError(err error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	o.setupErrors = append(o.setupErrors, err.Error())
+	o.giveUpIfHopelessLocked(o.setupErrors)
+}
+
+func (o *observations) giveUpIfHopelessLocked(errs []string) {
+	if hasFailedTooOften(errs) && !wait.IsClosed(o.gaveUp) {
 		close(o.gaveUp)
 	}
 }

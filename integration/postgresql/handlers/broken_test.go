@@ -90,12 +90,20 @@ var broken = []struct {
 	},
 	{
 		"executes COMMIT",
+		[]string{handlertest.NotProcessed, "COMMIT isn't allowed in a handler"},
+		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
+			_, _ = tx.Exec(ctx, "commit")
+			return createLabel(ctx, tx, msg)
+		}),
+	},
+	{
+		"commits on the connection",
 		[]string{"the handler committed or rolled back the event's transaction"},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			if _, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg)); err != nil {
 				return err
 			}
-			_, err := tx.Exec(ctx, "commit")
+			_, err := tx.Conn().Exec(ctx, "commit")
 			return err
 		}),
 	},
@@ -154,7 +162,7 @@ var broken = []struct {
 			}
 		}),
 	},
-	{"ignores the error of its first statement", nil, // PostgreSQL does not, so this is harmless; see TestSQLite
+	{"ignores the error of its first statement", nil, // PostgreSQL does not, so this is harmless
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			_, _ = tx.Exec(ctx, handlertest.TakeStock)
 			_, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
@@ -287,7 +295,7 @@ var broken = []struct {
 	},
 	{
 		"has a PoisonQueue inside the middleware",
-		[]string{"after a simulated failure"},
+		[]string{"after a simulated failure", "add PoisonQueue before the idempotency middleware"},
 		func(s *idempotencytest.Service) *message.Router {
 			_, store := open(s)
 			idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
@@ -297,6 +305,24 @@ var broken = []struct {
 			router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 			require.NoError(s, err)
 			router.AddConsumerHandler("create-label", "orders", s.Broker, idempotency.ConsumerHandler(createLabel)).AddMiddleware(idem.Middleware, poison)
+			return router
+		},
+	},
+	{
+		"has transaction middleware",
+		[]string{handlertest.NotProcessed, "other middleware has a transaction open"},
+		func(s *idempotencytest.Service) *message.Router {
+			_, store := open(s)
+			router := s.Handle(store, idempotency.ConsumerHandler(createLabel))
+			router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+				return func(msg *message.Message) (produced []*message.Message, err error) {
+					err = pgx.BeginFunc(msg.Context(), store.DB(), func(pgx.Tx) error {
+						produced, err = next(msg)
+						return err
+					})
+					return produced, err
+				}
+			})
 			return router
 		},
 	},
@@ -348,21 +374,6 @@ var broken = []struct {
 		}),
 	},
 	{
-		"returns nil when the service shuts down",
-		[]string{handlertest.TablesDiffer, "return the context's error"},
-		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-			for _, kind := range []string{"box", "invoice"} {
-				if ctx.Err() != nil {
-					return nil
-				}
-				if _, err := tx.Exec(ctx, `insert into label values ($1, $2)`, handlertest.OrderID(msg), kind); err != nil {
-					return err
-				}
-			}
-			return nil
-		}),
-	},
-	{
 		"has no middleware",
 		[]string{"the event was acked without being recorded as processed", "call Install before router.Run"},
 		func(s *idempotencytest.Service) *message.Router {
@@ -399,7 +410,7 @@ var broken = []struct {
 	},
 	{
 		"has InstantAck",
-		[]string{"acked before its transaction committed"},
+		[]string{"acked before its transaction committed", "InstantAck"},
 		func(s *idempotencytest.Service) *message.Router {
 			_, store := open(s)
 			router := s.Handle(store, idempotency.ConsumerHandler(createLabel))

@@ -123,6 +123,20 @@ var correct = []struct {
 		router.AddConsumerHandler("create-label", "orders", s.Broker, idempotency.ConsumerHandler(createLabel))
 		return router
 	}},
+	{"ack on the last line", plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
+		defer msg.Ack()
+		return createLabel(ctx, tx, msg)
+	})},
+	{"nil when the service shuts down", plain(stopAtShutdown)},
+	{"nil when the service shuts down, with a Timeout inside the middleware", func(s *idempotencytest.Service) *message.Router {
+		_, store := open(s)
+		idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
+		require.NoError(s, err)
+		router := message.NewDefaultRouter(nil)
+		router.AddMiddleware(idem.Middleware, middleware.Timeout(time.Hour))
+		router.AddConsumerHandler("create-label", "orders", s.Broker, idempotency.ConsumerHandler(stopAtShutdown))
+		return router
+	}},
 	{"unique key that refuses a second event", plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 		_, err := tx.Exec(ctx, `insert into once_label (order_id) values ($1)`, handlertest.OrderID(msg))
 		return err
@@ -146,6 +160,14 @@ var correct = []struct {
 			return createLabel(ctx, tx, msg)
 		}
 	})},
+}
+
+// stopAtShutdown relies on the middleware to roll back what it leaves unfinished.
+func stopAtShutdown(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
+	if ctx.Err() != nil {
+		return nil //nolint:nilerr // That is the handler's habit.
+	}
+	return createLabel(ctx, tx, msg)
 }
 
 func newRouter(s *idempotencytest.Service, store idempotency.Store) *message.Router {

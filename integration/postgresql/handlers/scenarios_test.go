@@ -73,24 +73,25 @@ func TestTimeThatOnlyASecondEventWritesIsNotARace(t *testing.T) {
 
 func TestLaterEventsMeetEachScenario(t *testing.T) {
 	t.Parallel()
-	for want, second := range map[string]handler{
-		atOnce: func(ctx context.Context, tx pgx.Tx, _ *message.Message) error { return calculate(ctx, tx) },
-		"return the context's error": func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-			select {
-			case <-ctx.Done():
-				return nil
-			default:
-				return createLabel(ctx, tx, msg)
+	for want, second := range map[string]func(ctx context.Context, tx pgx.Tx, pool *pgxpool.Pool) error{
+		atOnce: func(ctx context.Context, tx pgx.Tx, _ *pgxpool.Pool) error { return calculate(ctx, tx) },
+		"return the context's error": func(ctx context.Context, tx pgx.Tx, pool *pgxpool.Pool) error {
+			_, err := tx.Exec(ctx, handlertest.TakeStock)
+			if ctx.Err() != nil {
+				_, _ = pool.Exec(context.WithoutCancel(ctx), insertLabel, "interrupted")
 			}
+			return err
 		},
 	} {
 		t.Run(want, func(t *testing.T) {
 			t.Parallel()
-			service := plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-				if handlertest.OrderID(msg) == "O-1" {
-					return nil
+			service := onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
+				return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
+					if handlertest.OrderID(msg) == "O-1" {
+						return nil
+					}
+					return second(ctx, tx, pool)
 				}
-				return second(ctx, tx, msg)
 			})
 
 			handlertest.RequireParts(t, handlertest.Find(t, server(t), service, handlertest.OrderPlaced("O-1"), handlertest.OrderPlaced("O-2")), want)

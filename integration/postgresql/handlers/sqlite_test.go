@@ -33,6 +33,7 @@ func onSQLite(newHandler func(s *idempotencytest.Service, db *sql.DB) handlertes
 
 func TestSQLite(t *testing.T) {
 	t.Parallel()
+	const findStock = `select sku from stock where n > 0`
 	for _, h := range []struct {
 		name  string
 		finds []string
@@ -47,22 +48,32 @@ func TestSQLite(t *testing.T) {
 				return err
 			}
 		})},
-		{"ignores the error of a statement", []string{handlertest.TablesDiffer, "- stock: n=99 sku=A", handlertest.TakeStock, handlertest.IgnoredSimulated}, onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
+		// The simulated error is a lock timeout, after which the store doesn't commit without the write.
+		{"ignores the error of a write", nil, onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
 				_, _ = tx.ExecContext(ctx, handlertest.TakeStock)
 				_, err := tx.ExecContext(ctx, `insert into label (order_id) values (?)`, handlertest.OrderID(msg))
 				return err
 			}
 		})},
+		{"ignores the error of a query", []string{handlertest.TablesDiffer, "- label: at=null id=1 order_id=A", findStock, handlertest.IgnoredSimulated}, onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
+			return func(ctx context.Context, tx *sql.Tx, _ *message.Message) error {
+				var sku string
+				_ = tx.QueryRowContext(ctx, findStock).Scan(&sku)
+				_, err := tx.ExecContext(ctx, `insert into label (order_id) values (?)`, sku)
+				return err
+			}
+		})},
 		{"ignores the error of a prepared statement", []string{handlertest.TablesDiffer, handlertest.IgnoredSimulated}, onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
-			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
-				take, err := tx.PrepareContext(ctx, `update stock set n = n - ? where sku = 'A'`)
+			return func(ctx context.Context, tx *sql.Tx, _ *message.Message) error {
+				find, err := tx.PrepareContext(ctx, findStock)
 				if err != nil {
 					return err
 				}
-				defer func() { _ = take.Close() }()
-				_, _ = take.ExecContext(ctx, 1)
-				_, err = tx.ExecContext(ctx, `insert into label (order_id) values (?)`, handlertest.OrderID(msg))
+				defer func() { _ = find.Close() }()
+				var sku string
+				_ = find.QueryRowContext(ctx).Scan(&sku)
+				_, err = tx.ExecContext(ctx, `insert into label (order_id) values (?)`, sku)
 				return err
 			}
 		})},
