@@ -44,22 +44,26 @@ type handler struct {
 	tracer
 	guard         unjoined.Guard
 	isUnprotected bool
+
+	// ctx is the context of the latest run.
+	ctx context.Context
 }
 
 // seasoned returns a handler whose reads are sampled.
 func seasoned() *handler {
 	h := &handler{}
 	for range 1000 {
-		_ = h.run(func(context.Context) {})
+		_ = h.run(func() {})
 	}
 	return h
 }
 
 // run returns the reason why the attempt fails, if any.
-func (h *handler) run(fn func(ctx context.Context)) error {
+func (h *handler) run(fn func()) error {
 	c := &handlerctx.Context{Context: context.Background(), Tracer: &h.tracer, IsUnprotected: h.isUnprotected}
 	c.Msg = message.NewMessageWithContext(c, "1", nil)
-	h.guard.Run(c, func() { fn(c) })
+	h.ctx = c
+	h.guard.Run(c, fn)
 	return c.Complete()
 }
 
@@ -93,14 +97,14 @@ func TestWriteIsRefusedAtAnyDepth(t *testing.T) {
 
 	// The stack is read in chunks, so the handler's frame has to be found on either side of a boundary.
 	for depth := range 600 {
-		err := h.run(func(context.Context) {
+		err := h.run(func() {
 			require.Regexp(t, refused, atDepth(depth, func() error { return send(write) }), depth)
 		})
 
 		require.Regexp(t, refused, err, depth)
 	}
 
-	require.NoError(t, h.run(func(context.Context) {
+	require.NoError(t, h.run(func() {
 		require.NoError(t, beside(func() error { return atDepth(600, func() error { return send(write) }) }))
 	}))
 }
@@ -109,46 +113,46 @@ func TestFirstRefusalFailsTheAttempt(t *testing.T) {
 	t.Parallel()
 	h := &handler{}
 
-	err := h.run(func(context.Context) {
+	err := h.run(func() {
 		require.ErrorIs(t, publish(), errNoTx)
 		require.Error(t, send(write))
 	})
 
 	require.ErrorIs(t, err, errNoTx)
-	require.NoError(t, h.run(func(context.Context) {}), "the next run isn't blamed")
+	require.NoError(t, h.run(func() {}), "the next run isn't blamed")
 }
 
 func TestPanicLeavesNothingBehind(t *testing.T) {
 	t.Parallel()
 	h := &handler{}
 
-	require.Panics(t, func() { _ = h.run(func(context.Context) { _ = send(write); panic("boom") }) })
+	require.Panics(t, func() { _ = h.run(func() { _ = send(write); panic("boom") }) })
 
 	require.NoError(t, send(write))
-	require.NoError(t, h.run(func(context.Context) {}))
+	require.NoError(t, h.run(func() {}))
 }
 
 func TestOnlyTheInnermostHandlerIsBlamed(t *testing.T) {
 	t.Parallel()
 	outer, inner, unprotected := &handler{}, &handler{}, &handler{isUnprotected: true}
 
-	require.NoError(t, outer.run(func(context.Context) {
-		require.Error(t, inner.run(func(context.Context) { _ = send(write) }))
-		require.NoError(t, unprotected.run(func(context.Context) { require.NoError(t, errors.Join(send(write), publish())) }))
+	require.NoError(t, outer.run(func() {
+		require.Error(t, inner.run(func() { _ = send(write) }))
+		require.NoError(t, unprotected.run(func() { require.NoError(t, errors.Join(send(write), publish())) }))
 	}))
-	require.Error(t, outer.run(func(context.Context) {
+	require.Error(t, outer.run(func() {
 		_ = send(write)
-		require.NoError(t, inner.run(func(context.Context) {}))
+		require.NoError(t, inner.run(func() {}))
 	}))
-	require.NoError(t, unprotected.run(func(context.Context) {
-		require.Error(t, inner.run(func(context.Context) { _ = send(write) }))
+	require.NoError(t, unprotected.run(func() {
+		require.Error(t, inner.run(func() { _ = send(write) }))
 	}))
 }
 
 func TestLibrarysOwnWritesAreAdmitted(t *testing.T) {
 	t.Parallel()
 
-	require.NoError(t, new(handler).run(func(context.Context) {
+	require.NoError(t, new(handler).run(func() {
 		for _, ctx := range []context.Context{
 			handlerctx.WithScope(t.Context(), handlerctx.Library),
 			handlerctx.WithScope(t.Context(), handlerctx.Committed),
@@ -175,8 +179,8 @@ func TestStatementWithTheContext(t *testing.T) {
 	} {
 		h := &handler{}
 
-		err := h.run(func(ctx context.Context) {
-			err := beside(func() error { return unjoined.AdmitStatement(ctx, c.pool, c.text) })
+		err := h.run(func() {
+			err := beside(func() error { return unjoined.AdmitStatement(h.ctx, c.pool, c.text) })
 			require.Equal(t, c.isRefused, err != nil, name)
 		})
 
@@ -190,15 +194,15 @@ func TestReadIsReportedOnce(t *testing.T) {
 	h := &handler{}
 
 	for range 3 {
-		require.NoError(t, h.run(func(context.Context) { require.NoError(t, errors.Join(send(read), send(read))) }))
+		require.NoError(t, h.run(func() { require.NoError(t, errors.Join(send(read), send(read))) }))
 	}
 
 	require.Equal(t, []handlerctx.Miss{handlerctx.NoContext}, h.misses)
-	require.Regexp(t, refused, h.run(func(context.Context) { _ = send(write) }), "writes are still watched")
+	require.Regexp(t, refused, h.run(func() { _ = send(write) }), "writes are still watched")
 }
 
 // readBesideAJob reads after a search that finds no handler, which makes the sampling skip reads.
-func readBesideAJob(context.Context) {
+func readBesideAJob() {
 	_ = beside(func() error { return send(read) })
 	_ = send(read)
 }
@@ -235,7 +239,7 @@ func TestSamplingNeverSkipsAWrite(t *testing.T) {
 
 	for range 200 {
 		for _, work := range []func() error{func() error { return send(write) }, publish} {
-			err := h.run(func(context.Context) {
+			err := h.run(func() {
 				require.NoError(t, beside(func() error { return errors.Join(work(), send(read)) }))
 				require.Error(t, work())
 			})
@@ -257,7 +261,7 @@ func BenchmarkRun(b *testing.B) {
 // runs in another goroutine.
 func BenchmarkAdmitStatement(b *testing.B) {
 	started := make(chan struct{})
-	go func() { _ = seasoned().run(func(context.Context) { close(started); <-b.Context().Done() }) }()
+	go func() { _ = seasoned().run(func() { close(started); <-b.Context().Done() }) }()
 	<-started
 
 	for name, text := range map[string]string{"read": read, "write": write} {
