@@ -19,6 +19,7 @@ import (
 // if failure is empty. Otherwise, it must fail with that text and leave nothing behind.
 func (db database) requireOutcome(t *testing.T, failure string, run func(h handle), opts ...idempotency.Option) {
 	t.Helper()
+	db.Exec(t, "delete from effect")
 	idem := db.middleware(t, opts...)
 
 	err := db.deliver(t, idem, func(h handle) {
