@@ -241,11 +241,12 @@ func testDelayed(t *testing.T, d dbtest.Driver) {
 			if !utf8.ValidString(fmt.Sprint(msg.Metadata)) {
 				continue
 			}
-			want = append(want, msg)
 
+			// The delay's metadata stays, because an unknown publisher may need it.
 			delayed := msg.Copy()
 			delayed.SetContext(event.Context())
 			delay.Message(delayed, delay.For(time.Hour))
+			want = append(want, delayed.Copy())
 			require.NoError(t, publisher.Publish("labels", delayed))
 		}
 		return nil, nil

@@ -246,9 +246,11 @@ func TestMySQLOutbox(t *testing.T) {
 		require.ErrorContains(t, dbtest.Deliver(t, b, func(ctx context.Context, _ *sql.Tx) error {
 			return box.Publish("labels", message.NewMessageWithContext(ctx, "1", make([]byte, limit*3/5)))
 		}), "max_allowed_packet")
-		require.NoError(t, dbtest.Deliver(t, b, func(ctx context.Context, _ *sql.Tx) error {
-			// A handler may fall back to a smaller message.
+		require.ErrorContains(t, dbtest.Deliver(t, b, func(ctx context.Context, _ *sql.Tx) error {
 			require.Error(t, box.Publish("labels", message.NewMessageWithContext(ctx, "1", make([]byte, limit*3/5))))
+			return box.Publish("labels", message.NewMessageWithContext(ctx, "1", nil))
+		}), "max_allowed_packet", "a smaller message doesn't make up for the refused one")
+		require.NoError(t, dbtest.Deliver(t, b, func(ctx context.Context, _ *sql.Tx) error {
 			return box.Publish("labels", message.NewMessageWithContext(ctx, "1", make([]byte, limit/2)))
 		}))
 
