@@ -142,6 +142,19 @@ var callbackCases = map[string]callbackCase{
 			tx.exec("rollback to savepoint a")
 		}
 	}},
+	"savepoints in scripts": {only: pgxStore, run: func(h handle, register func(string)) {
+		const insert = "insert into effect values ('undone')"
+
+		h.exec("savepoint a; " + insert)
+		register("after the savepoint")
+		h.exec("rollback to savepoint a")
+
+		tx := h.begin()
+		register("before the savepoint")
+		tx.exec(insert + "; savepoint b")
+		tx.exec("rollback to savepoint b")
+		tx.rollback()
+	}},
 	"an inner savepoint": {want: []string{"outer"}, run: func(h handle, register func(string)) {
 		h.exec("savepoint a")
 		h.write("outer")

@@ -29,6 +29,9 @@ type part struct {
 
 	// writesBefore is the value of [savepointStack.knownWrites] when the savepoint began.
 	writesBefore int
+
+	// isInScript is set if the savepoint was created by a script that writes, perhaps after that point.
+	isInScript bool
 }
 
 func (e *EventTx) beginPartLocked(ctx context.Context) part {
@@ -38,7 +41,7 @@ func (e *EventTx) beginPartLocked(ctx context.Context) part {
 // endPartLocked ends p. A query that may have called a function doesn't count as a write, since a
 // guess must not drop a callback.
 func (e *EventTx) endPartLocked(p part, isRolledBack bool) {
-	hasUndoneWrites := isRolledBack && e.savepoints.knownWrites > p.writesBefore
+	hasUndoneWrites := isRolledBack && (p.isInScript || e.savepoints.knownWrites > p.writesBefore)
 	p.End(hasUndoneWrites)
 
 	if hasUndoneWrites {
@@ -85,11 +88,7 @@ func (e *EventTx) trackNamedLocked(stmt statement, command sqltext.Savepoint) {
 
 func (e *EventTx) addNamedLocked(stmt statement, named namedSavepoint) {
 	named.part = e.beginPartLocked(context.Background())
-
-	// A script may write after it has created the savepoint.
-	if stmt.effects.Writes {
-		named.part.writesBefore--
-	}
+	named.part.isInScript = stmt.effects.Writes
 	e.savepoints.named = append(e.savepoints.named, named)
 }
 
