@@ -132,22 +132,22 @@ func testUsesWithoutAStatement(t *testing.T, d dbtest.Driver) {
 func testTransactionMiddleware(t *testing.T, d dbtest.Driver) {
 	for name, start := range map[string]func(s *service, db database){
 		"OfTheRouter": func(s *service, db database) {
-			s.AddMiddleware(s.untilReported(db, db.transactional))
-			s.addParkedBatches("label", db.write)
+			s.AddMiddleware(s.untilReported(db.transactional))
+			s.addParkedBatches("label", db.writeTwiceInOuterTx)
 			s.start()
 		},
 		"OfTheHandlerOnAnotherStore": func(s *service, db database) {
-			s.add("label", db.write).AddMiddleware(s.untilReported(db, open(s.t, d).transactional))
+			s.add("label", db.writeTwiceInOuterTx).AddMiddleware(s.untilReported(open(s.t, d).transactional))
 			s.start()
 		},
 		"WithoutInstall": func(s *service, db database) {
-			s.AddMiddleware(s.untilReported(db, db.transactional), s.idem.Middleware)
-			s.add("label", db.write)
+			s.AddMiddleware(s.untilReported(db.transactional), s.idem.Middleware)
+			s.add("label", db.writeTwiceInOuterTx)
 			s.startWithoutInstall()
 		},
 		"InAnotherGoroutine": func(s *service, db database) {
-			s.AddMiddleware(s.untilReported(db, db.transactional), inGoroutine)
-			s.add("label", db.write)
+			s.AddMiddleware(s.untilReported(db.transactional), inGoroutine)
+			s.add("label", db.writeTwiceInOuterTx)
 			s.start()
 		},
 	} {
@@ -168,21 +168,24 @@ func testTransactionMiddleware(t *testing.T, d dbtest.Driver) {
 const outerTxReport = "other middleware has a transaction open"
 
 // untilReported applies transaction middleware until the log complains about it, as if the fix were
-// deployed in time for the redelivery. Until then, the event must not commit.
-func (s *service) untilReported(db database, transactional message.HandlerMiddleware) message.HandlerMiddleware {
+// deployed in time for the redelivery.
+func (s *service) untilReported(transactional message.HandlerMiddleware) message.HandlerMiddleware {
 	return func(next message.HandlerFunc) message.HandlerFunc {
 		return func(msg *message.Message) ([]*message.Message, error) {
 			if len(s.log.With(outerTxReport)) > 0 {
 				return next(msg)
 			}
-
-			produced, err := transactional(next)(msg)
-			if claims := dbtest.SelectInt(s.t, db.Pool, "select count(*) from idempotency_claim"); claims > 0 {
-				s.t.Error("the event was claimed inside other middleware's transaction")
-			}
-			return produced, err
+			return transactional(next)(msg)
 		}
 	}
+}
+
+// writeTwiceInOuterTx makes the table show whether a run inside [database.transactional] has committed.
+func (db database) writeTwiceInOuterTx(ctx context.Context) error {
+	if ctx.Value(txKey{}) != nil {
+		return errors.Join(db.write(ctx), db.write(ctx))
+	}
+	return db.write(ctx)
 }
 
 func inGoroutine(next message.HandlerFunc) message.HandlerFunc {
