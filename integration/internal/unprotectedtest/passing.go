@@ -83,7 +83,9 @@ func (db database) deliverTwice(t *testing.T, subscriberID string, isTimeout boo
 			return
 		}
 		if !isTimeout {
-			shutDown()
+			// Modernc's goroutine watches the context for a moment after its statement has returned,
+			// so a shutdown right at that point would cost a rerun.
+			time.AfterFunc(time.Second, shutDown)
 		}
 		slowCall(ctx)
 	}
