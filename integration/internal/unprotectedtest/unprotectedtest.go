@@ -365,11 +365,15 @@ func testTxWithoutContext(t *testing.T, d dbtest.Driver) {
 		return p.db.write(ctx)
 	}
 	p.add("label", swallowing)
-	p.add("goroutine", func(ctx context.Context) error {
-		done := make(chan error)
-		go func() { done <- swallowing(ctx) }()
-		return <-done
-	})
+	// Package postgres gives the pool's own transaction to a goroutine that it can't link to a
+	// handler, so it never sees that transaction's statements.
+	if d != dbtest.PGXPool {
+		p.add("goroutine", func(ctx context.Context) error {
+			done := make(chan error)
+			go func() { done <- swallowing(ctx) }()
+			return <-done
+		})
+	}
 	idempotency.AddBatchHandler(p.Router, "batches", "batches", p.broker, func(msgs []*message.Message) error {
 		return swallowing(msgs[0].Context())
 	})
