@@ -143,8 +143,8 @@ func wrapStoreError(topic string, err error) error {
 func reportStoreError(ctx context.Context, isSeparateTx bool, topic string, messages []*message.Message, err error) error {
 	handler := handlerctx.From(ctx)
 	if handler == nil {
-		// The caller may still be a handler, one that forgot to set the message's context.
-		if errors.Is(err, errNoTx) {
+		// The caller may still be a handler, one that forgot to pass on its context.
+		if !isSeparateTx || isInvalidMessage(err) {
 			return cmp.Or(unjoined.AdmitMessage(ctx, err), err)
 		}
 		return err
@@ -165,7 +165,7 @@ func reportStoreError(ctx context.Context, isSeparateTx bool, topic string, mess
 	// MarkRollback fails once the handler has returned. Publishing that late is a mistake, except in
 	// the user's own transaction, which may outlive the handler whose context it uses.
 	if handlerctx.MarkRollback(ctx, err) != nil && !handlerctx.HasScope(ctx, handlerctx.UserTx) {
-		handler.ReportLateUse()
+		unjoined.ReportLate(handler, err)
 	}
 	return err
 }

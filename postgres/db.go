@@ -12,6 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
+	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
 // Pool is the interface for your repositories to accept instead of *pgxpool.Pool. Both
@@ -130,7 +131,7 @@ func (db *DB) targetFor(ctx context.Context) target {
 	raw, isOwn, err := handlerctx.Tx(ctx, owner.Owns)
 	if errors.Is(err, idempotency.ErrTxEnded) {
 		// A goroutine that has outlived its handler must not fall back to writing on the pool.
-		handlerctx.From(ctx).ReportLateUse()
+		unjoined.ReportLate(handlerctx.From(ctx), err)
 		return endedTx(err)
 	}
 

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
 // joinedTx is a [pgx.Tx] that runs a handler's statements in the event's transaction, or in a
@@ -95,6 +96,11 @@ func (j joinedTx) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResu
 
 // Prepare implements [pgx.Tx]. It doesn't go through run, because the statement isn't executed yet.
 func (j joinedTx) Prepare(ctx context.Context, name, query string) (*pgconn.StatementDescription, error) {
+	// A statement that runs by name hides its text, so this is the only chance to refuse it.
+	if sqltext.PostgreSQL.Effects(query).Forbidden != "" {
+		return nil, j.eventTx.Refuse(handlertx.ErrRefused)
+	}
+
 	var description *pgconn.StatementDescription
 	err := j.eventTx.Do(ctx, func() (err error) {
 		if err := j.eventTx.ReleaseSpareSavepoint(ctx); err != nil {

@@ -8,6 +8,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
+	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
 // txFromContext returns the event's transaction if ctx carries one from the store's pool, and nil
@@ -24,7 +25,7 @@ func (s *Store) txFromContext(ctx context.Context) (*tx, error) {
 	})
 	if errors.Is(err, idempotency.ErrTxEnded) {
 		// A goroutine that has outlived its handler must not fall back to writing on the pool.
-		handlerctx.From(ctx).ReportLateUse()
+		unjoined.ReportLate(handlerctx.From(ctx), err)
 		return nil, err
 	}
 

@@ -2,6 +2,7 @@ package idempotency_test
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -121,6 +122,8 @@ func TestInnerPoisonQueue(t *testing.T) {
 	replayed := func() *message.Message {
 		msg := order("1")
 		msg.Metadata.Set(middleware.PoisonedHandlerKey, "shipping")
+		msg.Metadata.Set(middleware.PoisonedTopicKey, "orders")
+		msg.Metadata.Set(middleware.PoisonedSubscriberKey, "gochannel.GoChannel")
 		msg.Metadata.Set(middleware.ReasonForPoisonedKey, errPaper.Error())
 		return msg
 	}
@@ -153,10 +156,34 @@ func TestInnerPoisonQueue(t *testing.T) {
 		})
 	}
 
+	inBubble(t, "WithAnErrorThatHasNoText", func(t *testing.T) {
+		b, r := setup(t), newRouter(t)
+		_, poison := poisonQueue(t)
+		r.AddMiddleware(b.Middleware.Middleware, poison)
+		var isFixed atomic.Bool
+		r.addConsumer("shipping", "orders", createLabelThen(func(context.Context) error {
+			if isFixed.Load() {
+				return nil
+			}
+			return errors.New("")
+		}))
+		r.start(t)
+
+		r.publish(t, "orders", order("1"))
+		wait(10 * time.Minute)
+
+		require.Empty(t, b.store.Effects())
+		require.ErrorIs(t, b.Health(), idempotency.ErrSetup)
+
+		isFixed.Store(true)
+		wait(10 * time.Minute)
+		require.Len(t, b.store.Effects(), 1)
+	})
+
 	inBubble(t, "IsNotAHandlerThatEditsADeadLetter", func(t *testing.T) {
 		b, r := setup(t), newRouter(t)
 		b.Install(r.Router)
-		r.addConsumer("archive", "dead", writeThen(func(msg *message.Message) ([]*message.Message, error) {
+		r.addConsumer("shipping", "dead", writeThen(func(msg *message.Message) ([]*message.Message, error) {
 			msg.Metadata.Set(middleware.ReasonForPoisonedKey, "redacted")
 			return nil, nil
 		}))
@@ -246,6 +273,16 @@ func TestHandlersAck(t *testing.T) {
 		<-msg.Acked()
 		require.Len(t, dead.uuids(), 1)
 	})
+}
+
+func TestOriginalMessageCarriesTheTransaction(t *testing.T) {
+	t.Parallel()
+	b, original := setup(t, subscriber), order("1")
+
+	_, err := b.Middleware.Middleware(func(*message.Message) ([]*message.Message, error) { return createLabel(original) })(original)
+
+	require.NoError(t, err)
+	require.Len(t, b.store.Effects(), 1)
 }
 
 func TestHandlerSeesTheReplyToItsMessage(t *testing.T) {

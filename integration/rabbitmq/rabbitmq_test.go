@@ -1,8 +1,8 @@
 package rabbitmq_test
 
 import (
-	"sync/atomic"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 

@@ -1,6 +1,7 @@
 package lostworktest
 
 import (
+	"context"
 	"database/sql"
 	"path/filepath"
 	"strings"
@@ -75,6 +76,12 @@ func testEndAsSQL(t *testing.T, d dbtest.Driver) {
 		defer func() { _ = prepared.Close() }()
 		_, _ = prepared.ExecContext(h.ctx)
 	})
+	if db.hasPgxStore() {
+		db.requireOutcome(t, "must not end the transaction", func(h handle) {
+			_, _ = h.eventTx().on.(pgx.Tx).Prepare(h.ctx, "finish", "commit")
+			_ = h.try("finish")
+		})
+	}
 	db.requireOutcome(t, "", func(h handle) { h.exec("select '; commit' /* ; commit */ -- ; rollback") })
 }
 
@@ -175,6 +182,16 @@ func testSwallowedErrors(t *testing.T, d dbtest.Driver) {
 			kept.ctx = h.ctx
 			require.Error(t, kept.try(dbtest.WriteLabel))
 		})
+	})
+
+	t.Run("another event's context", func(t *testing.T) {
+		var kept handle
+		require.NoError(t, db.deliver(t, db.middleware(t), func(h handle) {
+			kept = h
+			kept.ctx = context.WithoutCancel(h.ctx)
+		}))
+
+		db.requireOutcome(t, idempotency.ErrTxEnded.Error(), func(handle) { require.Error(t, kept.try(dbtest.WriteLabel)) })
 	})
 }
 

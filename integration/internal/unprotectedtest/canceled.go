@@ -24,6 +24,7 @@ func RunCanceledStatements(t *testing.T, drivers dbtest.Drivers) {
 		"ByAnErrgroup":         testCanceledByAnErrgroup,
 		"ByAShutdownOrTimeout": testSwallowedCancellation,
 		"AfterTheStatements":   testSlowCallAfterStatements,
+		"ByASwallowedTimeout":  testRetriesLimitSwallowedQueryTimeouts,
 	})
 	drivers.Run(t, dbtest.Scenarios{"OnEveryRun": testRetriesLimitInterruptedRuns})
 	drivers.Only("PostgreSQL MySQL").RunEach(t, dbtest.Scenarios{"ByAnOutage": testCanceledByAnOutage})

@@ -119,6 +119,22 @@ func testIgnoredRefusalFailsTheAttempt(t *testing.T, d dbtest.Driver) {
 	p.requireDeadLetters(handlers, "is not UTF-8")
 }
 
+func testIgnoredRefusalWithInTx(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d, idempotency.WithRetries(0))
+	p.add("savepoint", func(ctx context.Context) error {
+		return errors.Join(p.db.write(ctx), p.db.inRawTx(ctx, func(tx any) error {
+			_ = p.box.Publish("labels", message.NewMessageWithContext(outbox.InTx(t.Context(), tx), "\xff", nil))
+			return nil
+		}))
+	})
+	p.start()
+
+	p.sendToEach()
+
+	require.Zero(t, dbtest.SelectInt(t, p.db.Pool, read))
+	p.requireDeadLetters(1, "is not UTF-8")
+}
+
 func testIgnoredMessageWithoutContext(t *testing.T, d dbtest.Driver) {
 	p := newPublishing(t, d, idempotency.WithRetries(0))
 	handlers := p.addCareless(func(_ context.Context, to message.Publisher) error {

@@ -23,6 +23,8 @@ import (
 // This file has the scenarios of handlers that return nil after their context has ended. They run
 // on a simulated clock.
 
+const firstRunAndRetries = 4
+
 // handlerTimeout lets a shutdown's grace period end first.
 const handlerTimeout = 2 * limits.ShutdownGrace
 
@@ -140,7 +142,9 @@ func (oneMessage) Close() error { return nil }
 
 // runInstance runs a router with a Timeout until it has acked or nacked an event. It returns the
 // error that reached the outermost middleware.
-func (db database) runInstance(t *testing.T, eventID string, handle func(ctx context.Context, shutDown func())) (isAcked bool, failure error) {
+func (db database) runInstance(
+	t *testing.T, eventID string, timeout time.Duration, handle func(ctx context.Context, shutDown func()),
+) (isAcked bool, failure error) {
 	idem, err := idempotency.New(db.store, idempotency.WithSubscriberID("shipping"), idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{CloseTimeout: time.Hour}, nil)
@@ -154,7 +158,7 @@ func (db database) runInstance(t *testing.T, eventID string, handle func(ctx con
 			_, failure = next(msg)
 			return nil, failure
 		}
-	}, middleware.Timeout(handlerTimeout))
+	}, middleware.Timeout(timeout))
 	router.AddConsumerHandler("label", "orders", oneMessage{msg}, func(msg *message.Message) error {
 		handle(msg.Context(), shutDown)
 		return nil
@@ -190,8 +194,8 @@ func (db database) process(t *testing.T, isTimeout bool, handle func(ctx context
 		})
 	}
 
-	if isAcked, _ := db.runInstance(t, eventID, run); !isAcked {
-		isAcked, err := db.runInstance(t, eventID, run)
+	if isAcked, _ := db.runInstance(t, eventID, handlerTimeout, run); !isAcked {
+		isAcked, err := db.runInstance(t, eventID, handlerTimeout, run)
 		require.NoError(t, err)
 		require.True(t, isAcked)
 	}
@@ -323,15 +327,13 @@ func (db database) waysToUseAContext() map[string]handlerFunc {
 
 // A hold would repeat the call for as long as it lasts.
 func testRetriesLimitInterruptedRuns(t *testing.T, d dbtest.Driver) {
-	const firstRunAndRetries = 4
-
 	d.Simulate(t, func(t *testing.T) {
 		db := open(t, d)
 		write := func(ctx context.Context) { _ = db.write(ctx) }
 
 		for _, name := range []string{"second write is refused", "call comes last"} {
 			runs := 0
-			isAcked, err := db.runInstance(t, name, func(ctx context.Context, _ func()) {
+			isAcked, err := db.runInstance(t, name, handlerTimeout, func(ctx context.Context, _ func()) {
 				runs++
 				interruptedHandlers[name](ctx, write, slowCall)
 			})
@@ -343,4 +345,20 @@ func testRetriesLimitInterruptedRuns(t *testing.T, d dbtest.Driver) {
 			require.ErrorContains(t, err, "context.WithoutCancel", name)
 		}
 	})
+}
+
+// Canceling the query costs the connection, which must not be mistaken for an outage.
+func testRetriesLimitSwallowedQueryTimeouts(t *testing.T, d dbtest.Driver) {
+	db, runs := open(t, d), 0
+
+	isAcked, err := db.runInstance(t, "1", 5*cancelAfter, func(ctx context.Context, _ func()) {
+		runs++
+		_ = db.write(ctx)
+		_ = db.slowQuery(ctx)
+	})
+
+	require.False(t, isAcked)
+	require.Equal(t, firstRunAndRetries, runs)
+	require.Zero(t, db.takeLabels(t))
+	require.ErrorContains(t, err, "context.WithoutCancel")
 }

@@ -46,6 +46,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"PublishWithAnEndedContext":     testPublishWithAnEndedContext,
 		"IgnoredInsertFailsTheAttempt":  testIgnoredInsertFailsTheAttempt,
 		"IgnoredRefusalFailsTheAttempt": testIgnoredRefusalFailsTheAttempt,
+		"IgnoredRefusalWithInTx":        testIgnoredRefusalWithInTx,
 		"IgnoredMessageWithoutContext":  testIgnoredMessageWithoutContext,
 		"OutboxReportsALateMessage":     testOutboxReportsALateMessage,
 		"SameOutgoingIDFailsTheAttempt": testSameOutgoingIDFailsTheAttempt,

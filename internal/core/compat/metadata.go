@@ -10,37 +10,51 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// These are the metadata keys in which middleware.PoisonQueue records the handler that failed, and
-// its error. They repeat that package's constants, because importing it would add dependencies. If
-// they ever differ, dead letters are no longer recognized.
+// These are the metadata keys in which middleware.PoisonQueue records a failure. They repeat that
+// package's constants, because importing it would add dependencies. If they ever differ, dead letters
+// are no longer recognized.
 const (
-	poisonedHandlerKey = "handler_poisoned"
-	poisonReasonKey    = "reason_poisoned"
+	poisonedHandlerKey    = "handler_poisoned"
+	poisonedTopicKey      = "topic_poisoned"
+	poisonedSubscriberKey = "subscriber_poisoned"
+	poisonReasonKey       = "reason_poisoned"
 )
 
-// PoisonMark tells a mark that middleware.PoisonQueue sets on a message from one that the message
-// already had. A replayed dead letter can fail with the very same error, so the two marks may differ
-// only in where their text is stored.
-type PoisonMark struct {
-	reason string
-}
+var poisonKeys = [...]string{poisonedHandlerKey, poisonedTopicKey, poisonedSubscriberKey, poisonReasonKey}
+
+// PoisonMark holds the values of [poisonKeys], to tell a mark that middleware.PoisonQueue sets on a
+// message from one that the message already had. A replayed dead letter can fail with the very same
+// error, so the two marks may differ only in where their text is stored.
+type PoisonMark [len(poisonKeys)]string
 
 // PoisonMarkOf returns msg's current mark. It writes to msg's metadata without changing any value.
 func PoisonMarkOf(msg *message.Message) PoisonMark {
-	reason := strings.Clone(PoisonReason(msg))
-	if reason != "" {
-		msg.Metadata.Set(poisonReasonKey, reason)
+	var mark PoisonMark
+	if !HasFailed(msg) {
+		return mark
 	}
-	return PoisonMark{reason: reason}
+
+	for i, key := range poisonKeys {
+		if value := msg.Metadata.Get(key); value != "" {
+			mark[i] = strings.Clone(value)
+			msg.Metadata.Set(key, mark[i])
+		}
+	}
+	return mark
 }
 
-// IsRenewedIn reports whether msg has been marked as failed in the handler since m was taken.
-func (m PoisonMark) IsRenewedIn(msg *message.Message, handler string) bool {
-	reason := PoisonReason(msg)
-	if reason == "" || !HasFailedIn(msg, handler) {
-		return false
+// IsRenewedIn reports whether all of the mark's keys have been set on msg since m was taken.
+func (m PoisonMark) IsRenewedIn(msg *message.Message) bool {
+	hasText := false
+	for i, key := range poisonKeys {
+		value, ok := msg.Metadata[key]
+		isOld := value != "" && reflect.ValueOf(value).UnsafePointer() == reflect.ValueOf(m[i]).UnsafePointer()
+		if !ok || isOld {
+			return false
+		}
+		hasText = hasText || value != ""
 	}
-	return reflect.ValueOf(reason).UnsafePointer() != reflect.ValueOf(m.reason).UnsafePointer()
+	return hasText
 }
 
 // PoisonReason returns the error for which middleware.PoisonQueue has marked msg, if any.

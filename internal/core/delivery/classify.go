@@ -39,9 +39,10 @@ func (d *delivery) classifyFailure(tx transaction.Tx, err error, isWitnessAlive 
 		session.IsWitnessLost = !d.witnessSurvives(isWitnessAlive)
 	}
 
-	// A database error that the handler swallowed doesn't make its missing work an outage, unless the
-	// attempt couldn't have committed anyway.
-	if fault.IsIncomplete(err) && !session.IsLost && !session.IsCommitUnknown {
+	// A timeout that the handler swallowed doesn't make its missing work an outage. Only losing the
+	// database does.
+	isOutage := session.IsCommitUnknown || (session.IsLost && kind == fault.Database)
+	if fault.IsIncomplete(err) && !isOutage {
 		kind = fault.Handler
 	}
 

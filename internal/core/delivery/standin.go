@@ -40,7 +40,7 @@ func (d *delivery) callHandler() ([]*message.Message, error) {
 	mark := compat.PoisonMarkOf(d.standIn)
 
 	messages, err := d.next(d.standIn)
-	if err == nil && mark.IsRenewedIn(d.standIn, d.handlerName) {
+	if err == nil && mark.IsRenewedIn(d.standIn) {
 		// The dead letter may be in the outbox, where it's about to roll back, so we can't ack.
 		return nil, fmt.Errorf("%w, where middleware.PoisonQueue would commit the writes of a failed run; "+
 			"use Install, or add PoisonQueue before the idempotency middleware; the handler's error was: %s",

@@ -61,6 +61,10 @@ func (d *delivery) Admit() error {
 
 // Handle calls the user's handler, or its OnFinalFailure callbacks.
 func (d *delivery) Handle(handlerCtx *handlerctx.Context) (messages []*message.Message, err error) {
+	// A closure or outer middleware may have given the handler the original message too.
+	defer d.msg.SetContext(d.msg.Context())
+	d.msg.SetContext(handlerCtx)
+
 	d.runner.Tracer.Starting(d.Info())
 	d.runner.Guard.Run(handlerCtx, func() {
 		if d.final.hasBegun() {

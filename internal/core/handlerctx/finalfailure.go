@@ -116,9 +116,13 @@ func (c *Context) RunFailureCallbacks(successor *Context, cause error) error {
 	return nil
 }
 
-// failSuccessor is called when something uses c too late. If that was an [OnFinalFailure] callback,
-// committing would lose the work for good.
-func (c *Context) failSuccessor() {
+// FailSuccessor is called when something uses c too late. If that was an [OnFinalFailure] callback,
+// committing would lose the work for good. c may be nil.
+func (c *Context) FailSuccessor() {
+	if c == nil {
+		return
+	}
+
 	if successor := c.successor.Load(); successor != nil {
 		successor.ifRunning(func(*Context) { successor.markRollbackLocked(ErrHandlersTx) })
 	}

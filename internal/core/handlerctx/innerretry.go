@@ -39,7 +39,7 @@ func (c *Context) Done() <-chan struct{} {
 	// Starting new work with the failed run's context loses that work, and database/sql refuses such
 	// a statement without telling the store. Merely calling Err is harmless.
 	if c.Context.Err() != nil {
-		c.failSuccessor()
+		c.FailSuccessor()
 	}
 	return c.watchedDone()
 }

@@ -42,8 +42,6 @@ func (c *Context) ReportLateUse() {
 		return
 	}
 
-	c.failSuccessor()
-
 	c.mu.Lock()
 	isWorkLost := c.state == stateSucceeded && c.rollbackCause == nil
 	c.mu.Unlock()

@@ -5,7 +5,9 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"os"
 	"sync"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
@@ -141,10 +143,21 @@ func (s *Session) noteFailureLocked(ctx context.Context, err error) {
 		return
 	}
 
-	if ctx.Err() != nil {
+	if ctx.Err() != nil || isSocketTimeoutOf(ctx, err) {
 		s.hasContextExpired = true
 	}
 	s.classifyLocked(err)
+}
+
+// isSocketTimeoutOf reports whether err comes from ctx's deadline. Bun's driver puts the deadline on
+// its socket, which may time out just before ctx does.
+func isSocketTimeoutOf(ctx context.Context, err error) bool {
+	if !errors.Is(err, os.ErrDeadlineExceeded) {
+		return false
+	}
+
+	deadline, ok := ctx.Deadline()
+	return ok && time.Until(deadline) <= 0
 }
 
 // isOwnCancellationLocked reports whether a statement failed only because the handler canceled it.

@@ -22,7 +22,8 @@ type lexer struct {
 // savepoint's name.
 func (l lexer) tokens(text string) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		rest := strings.ToLower(text)
+		// SQLite skips a byte order mark, which SQL from a file may have.
+		rest := strings.ToLower(strings.TrimPrefix(text, "\ufeff"))
 		expectsName := false
 
 		for rest != "" {
@@ -86,7 +87,7 @@ func (l lexer) skip(text string) string {
 	case l.syntax == PostgreSQL && first == '$':
 		return skipDollarQuoted(text)
 	case l.startsLineComment(text):
-		return skipPast(text, "\n")
+		return l.skipLine(text)
 	case l.syntax == MySQL && (strings.HasPrefix(text, "/*!") || strings.HasPrefix(text, "/*m!")):
 		// The server executes the contents of these comments, so skip only the opening marker.
 		return skipPast(text, "!")
@@ -135,6 +136,15 @@ func (l lexer) startsLineComment(text string) bool {
 		return rest == "" || rest[0] <= ' '
 	}
 	return text[0] == '#'
+}
+
+// skipLine skips past the end of the line. Only PostgreSQL also ends one at a carriage return.
+func (l lexer) skipLine(text string) string {
+	line, rest, _ := strings.Cut(text, "\n")
+	if i := strings.IndexByte(line, '\r'); i >= 0 && l.syntax == PostgreSQL {
+		return text[i+1:]
+	}
+	return rest
 }
 
 // skipBlockComment skips a /* ... */ comment. Only PostgreSQL allows these comments to nest.

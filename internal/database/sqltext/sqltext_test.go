@@ -63,6 +63,7 @@ func TestForbiddenDependsOnTheSyntax(t *testing.T) {
 			"end":                     "END",
 			"abort":                   "ABORT",
 			"prepare transaction 'a'": "PREPARE",
+			"-- done\rcommit":         "COMMIT",
 
 			"begin":                                      "",
 			"prepare p as select 1":                      "",
@@ -75,6 +76,10 @@ func TestForbiddenDependsOnTheSyntax(t *testing.T) {
 			"end transaction": "END",
 			"begin immediate": "BEGIN",
 			"vacuum":          "VACUUM",
+			"\ufeffcommit":    "COMMIT",
+
+			"create table t (trigger int, begin int); commit": "COMMIT",
+			"-- done\rcommit": "",
 
 			"select 1 as [; commit]":               "",
 			"insert or rollback into t values (1)": "",
@@ -200,7 +205,10 @@ func TestWrites(t *testing.T) {
 		"select 1; delete from t":                                    true,
 		"with u as (update t set n = 1 returning n) select * from u": true,
 		"with u as (select 1) insert into t table u":                 true,
-		"call p()": true,
+		"call p()":          true,
+		"copy t from stdin": true,
+		"copy t to stdout":  false,
+		"with u as (select 1) select * into temp v from u":                 false,
 		"with u as (select replace(a, 'x', '') from t for update) table u": false,
 		"select 'insert' -- ; delete":                                      false,
 		"begin; values (1); table t; commit":                               false,

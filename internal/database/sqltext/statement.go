@@ -41,10 +41,15 @@ func (s statement) hasOpenBody(syntax Syntax) bool {
 		return false
 	}
 
-	isTrigger := syntax == SQLite && s.containsAny("trigger") && s.containsAny("begin")
+	isTrigger := syntax == SQLite && s.createsTrigger() && s.containsAny("begin")
 	isFunction := syntax == PostgreSQL && s.countPhrase("begin", "atomic") > 0
 	isClosed := s.countPhrase(";", "end") > 0 || s.countPhrase("atomic", "end") > 0
 	return (isTrigger || isFunction) && !isClosed
+}
+
+func (s statement) createsTrigger() bool {
+	return s.startsWith("create", "trigger") || s.startsWith("create", "temp", "trigger") ||
+		s.startsWith("create", "temporary", "trigger")
 }
 
 // commitsOnMySQL reports whether the statement is certain to commit the transaction on MySQL.
@@ -110,13 +115,17 @@ func (s statement) changesRows(syntax Syntax) bool {
 	if s.hasVerb("with") {
 		// Look for "into" because "insert" and "replace" are also function names. Without "set",
 		// "update" may be just a locking clause.
-		return s.containsAny("into", "delete") || (s.containsAny("update") && s.containsAny("set"))
+		isInsert := s.containsAny("insert", "replace", "merge") && s.containsAny("into")
+		return isInsert || s.containsAny("delete") || (s.containsAny("update") && s.containsAny("set"))
+	}
+	if s.hasVerb("copy") {
+		return s.containsAny("stdin") || !s.containsAny("to")
 	}
 	if s.hasVerb("do") {
 		// On MySQL, DO is a SELECT that discards its result.
 		return syntax != MySQL
 	}
-	return s.hasVerb("insert", "update", "delete", "merge", "replace", "copy", "load", "truncate", "call")
+	return s.hasVerb("insert", "update", "delete", "merge", "replace", "load", "truncate", "call")
 }
 
 func (s statement) verb() string {

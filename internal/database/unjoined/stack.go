@@ -45,7 +45,7 @@ const (
 	// markNone means that the goroutine isn't running a handler.
 	markNone mark = iota
 
-	// markExempt hides the mark of any handler that has called an unprotected one.
+	// markExempt hides the mark of any handler further up the stack.
 	markExempt
 
 	// markWrites asks for writes and messages to be refused, and markAll also for reads to be reported.

@@ -76,7 +76,7 @@ type readState struct {
 // then fails the attempt, since the handler may have swallowed the error.
 func (g *Guard) Run(c *handlerctx.Context, handler func()) {
 	if c.IsUnprotected {
-		runMarked(markExempt, handler)
+		Outside(handler)
 		return
 	}
 
@@ -106,6 +106,11 @@ func (g *Guard) Run(c *handlerctx.Context, handler func()) {
 	}()
 
 	runMarked(mark, handler)
+}
+
+// Outside calls fn so that a handler further up the stack isn't blamed for what fn does.
+func Outside(fn func()) {
+	runMarked(markExempt, fn)
 }
 
 func (g *Guard) readStateOf(handler string) *readState {
@@ -139,10 +144,21 @@ func AdmitStatement(ctx context.Context, pool Pool, text string) error {
 // AdmitMessage checks a message that's about to leave without a transaction. If a handler is
 // publishing it, AdmitMessage returns cause with the handler's file and line.
 func AdmitMessage(ctx context.Context, cause error) error {
-	if runningHandlers.Load() == 0 || isDeliberate(ctx) || handlerctx.From(ctx) != nil {
+	// A handler may pass on the messages that a nested handler has committed and returned.
+	if handlerctx.HasScope(ctx, handlerctx.Committed) {
 		return nil
 	}
 	return refuse(cause)
+}
+
+// ReportLate deals with work that was refused with err because handler had returned. If another
+// handler has used its context or transaction, that one's attempt fails. Otherwise, the work comes
+// from a goroutine that has outlived handler, and can only be reported. handler may be nil.
+func ReportLate(handler *handlerctx.Context, err error) {
+	handler.FailSuccessor()
+	if refuse(err) == nil {
+		handler.ReportLateUse()
+	}
 }
 
 // IsInHandler reports whether a handler is running the calling code. ctx is that code's context.
@@ -150,7 +166,7 @@ func IsInHandler(ctx context.Context) bool {
 	if runningHandlers.Load() == 0 || isDeliberate(ctx) {
 		return false
 	}
-	return handlerctx.From(ctx).IsRunning() || innermostMark() != markNone
+	return handlerctx.From(ctx).IsRunning() || innermostMark() >= markWrites
 }
 
 // ContextOf returns the context that says whom a statement on a connection or transaction belongs to.
@@ -162,10 +178,10 @@ func ContextOf(statement, begunWith context.Context) context.Context {
 	return begunWith
 }
 
-// isDeliberate reports whether the library has kept ctx out of a transaction. The handler on the
-// stack, if any, has then opened an outbox, or called another handler that has since committed.
+// isDeliberate reports whether ctx is for one of the library's own statements, as when a handler opens
+// an outbox.
 func isDeliberate(ctx context.Context) bool {
-	return handlerctx.HasScope(ctx, handlerctx.Committed) || handlerctx.HasScope(ctx, handlerctx.Library)
+	return handlerctx.HasScope(ctx, handlerctx.Library)
 }
 
 // admitWithContext checks a statement that has its handler's context. It either uses another store's
@@ -191,7 +207,7 @@ func admitWithContext(handler *handlerctx.Context, pool Pool, isWrite bool) erro
 
 // refuse returns an error if a handler is running the calling code, and fails that handler's attempt.
 func refuse(cause error) error {
-	if innermostMark() < markWrites {
+	if runningHandlers.Load() == 0 || innermostMark() < markWrites {
 		return nil
 	}
 

@@ -149,18 +149,25 @@ func TestOnlyTheInnermostHandlerIsBlamed(t *testing.T) {
 	}))
 }
 
-func TestLibrarysOwnWritesAreAdmitted(t *testing.T) {
+func TestDeliberateWorkIsAdmitted(t *testing.T) {
 	t.Parallel()
 
 	require.NoError(t, new(handler).run(func() {
-		for _, ctx := range []context.Context{
-			handlerctx.WithScope(t.Context(), handlerctx.Library),
-			handlerctx.WithScope(t.Context(), handlerctx.Committed),
-		} {
-			require.NoError(t, unjoined.AdmitStatement(ctx, pool{}, write))
-			require.NoError(t, unjoined.AdmitMessage(ctx, errNoTx))
-		}
+		require.NoError(t, unjoined.AdmitStatement(handlerctx.WithScope(t.Context(), handlerctx.Library), pool{}, write))
+		require.NoError(t, unjoined.AdmitMessage(handlerctx.WithScope(t.Context(), handlerctx.Committed), errNoTx))
+		unjoined.Outside(func() { require.NoError(t, errors.Join(send(write), publish())) })
 	}))
+}
+
+// A repository may have kept the context that an AfterCommit callback gave it.
+func TestWriteWithACallbacksContextIsRefused(t *testing.T) {
+	t.Parallel()
+
+	err := new(handler).run(func() {
+		_ = unjoined.AdmitStatement(handlerctx.WithScope(t.Context(), handlerctx.Committed), pool{}, write)
+	})
+
+	require.Regexp(t, refused, err)
 }
 
 // Such a statement uses a connection that was opened without the context, or another store.
