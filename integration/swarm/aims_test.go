@@ -20,6 +20,10 @@ const (
 
 	deploying = noFaults + noFlaws + "hides-ended-context=on restarts=on two-handlers=on two-instances= timeout= call= slow-events= long-run= long-outage= "
 
+	noCarelessness = "plugin-middleware= early-acks= swallows-errors= writes-without-context= messages-without-context= " +
+		"rejected-messages= repeated-ids= overlapping-transactions= commits-as-sql= lock-timeouts= "
+	slipping = noFlaws + "two-handlers=on call= backlog= long-run= long-outage= "
+
 	delaying = "outbox=plain|keyed delays=metadata|context backlog= long-run= long-outage= call= "
 
 	parkingBatches = "handler=ordered delivery=keyed parking=ordered two-handlers=on refused-commits=on retries=0 lag=on " +
@@ -31,17 +35,16 @@ var aims = map[string]string{
 	"No event takes effect twice":                                      "parking=ordered retention=on long-run=on",
 	"No event is lost":                                                 pausing + "parking= short-hold=on bad-database=on database-outages=on unavailable=on",
 	"Claim and effect commit together":                                 "handler=plain poison-queue=on early-commits=on backlog= " + noFaults,
-	"A failed run commits nothing":                                     "handler=plain late-handlers=on poison-queue=on errors=on backlog=",
+	"A failed run commits nothing":                                     "handler=plain plugin-middleware=on poison-queue=on errors=on backlog=",
 	"An instance starts no event that it can no longer ack":            "delivery=keyed handler=plain rebalances=on slow-events=on errors=on backlog=",
 	"A deployment cuts no handler short":                               deploying + "handler=plain|batch|ordered",
-	"The log names each event that lacks work":                         deploying + "handler=plain",
-	"With statement rollback, an ended context loses no write":         deploying + "statement-rollback=on outbox= backlog=",
+	"No run commits part of an event":                                  slipping + "writes-without-context=on overlapping-transactions=on commits-as-sql=on",
 	"No payment is made twice":                                         "call=repeat bad-provider=on backlog=",
 	"An effect has the receipt of its payment":                         "call=plain backlog=",
 	"A deployment leaves no uncertain call":                            "call=plain poison-queue=on parking= bad-provider= restarts=on rebalances=on delivery=serial two-handlers=on backlog= crashes= bad-database= lag=",
 	"Repeat and Find settle a call without a person":                   "call=repeat|repeat|find bad-provider=on backlog=",
 	"Each ack needs a commit, a duplicate, parking or a dead letter":   pausing + noFaults + "restarts=on delivery=keyed parking= poison-queue= outer-retry=on retries= short-hold= unavailable=on bad-events=on permanent-errors=on premature-events=on refused-commits=on two-handlers= backlog=",
-	"Only the committed run publishes and runs AfterCommit":            "outbox=plain one-publisher=on errors=on backlog=",
+	"Only the committed run publishes and runs AfterCommit":            "outbox=plain one-publisher=on errors=on own-rollbacks=on after-commit=on backlog=",
 	"No returned message is lost":                                      "handler=plain returns=on failing-middleware=on poison-queue=on outer-retry=",
 	"Returned messages keep their order":                               noFlaws + "handler=plain returns=on several-messages=on failing-middleware=on poison-queue= outbox= call= backlog= long-run= long-outage=",
 	"No message of the outbox is lost":                                 "outbox=plain one-publisher=on ignores-errors=on restarts=on",
@@ -91,8 +94,16 @@ var furtherAims = map[string][]string{
 	"Repeat and Find settle a call without a person": {"call=find bad-provider=on backlog="},
 	// The person discards another topic's waiting and delayed messages.
 	"No message of the outbox is lost": {delaying + noFaults + noFlaws + "discard-topic=on two-handlers="},
-	// A batch has its own code for the log line.
-	"The log names each event that lacks work": {deploying + "handler=batch|ordered delivery=keyed"},
+	"No run commits part of an event": {
+		// The handler swallows an error of the outbox.
+		slipping + noFaults + "outbox=plain|keyed messages-without-context=on rejected-messages=on repeated-ids=on",
+		// The handler swallows the end of its context. A batch has its own code for that.
+		deploying + "handler=plain|batch|ordered delivery=keyed backlog=",
+	},
+	// The handler acks before it fails, or before its commit does.
+	"Each ack needs a commit, a duplicate, parking or a dead letter": {
+		"handler=plain early-acks=first|last errors=on refused-commits=on two-handlers= call= outbox= backlog= long-run= long-outage=",
+	},
 	// On pgx, package sqlstore has a first and a last round trip of its own.
 	"Claim and effect commit together": {"store=sql server= own-rollbacks=on savepoints=on reads= backlog="},
 	"No event is lost":                 {"store=sql server= refused-commits=on backlog="},
@@ -130,6 +141,6 @@ func TestRules(t *testing.T) {
 func playAimed(t *testing.T, seeds uint64, aim string) {
 	t.Helper()
 	// Pauses and delays make a seed longer, and a discard or a final failure takes events away from the rule. Statement rollback
-	// changes the round trips that some seeds aim at.
-	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= delays= discard-key= discard-topic= statement-rollback= final-failure= "+aim, new(pairs))
+	// and a careless handler change the round trips that some seeds aim at.
+	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= delays= discard-key= discard-topic= statement-rollback= final-failure= "+noCarelessness+aim, new(pairs))
 }

@@ -62,6 +62,8 @@ type course struct {
 	stock []string
 	// notices counts the rows that the handler has written for followers.
 	notices int
+	// lastSteps has the run of each row that the last step of an event with a slip has written.
+	lastSteps []string
 	// isDropped reports whether a person's discard or skip has taken the place of the claim.
 	isClaimed, isDropped           bool
 	hasStoredMessages, hasOpenCall bool
@@ -90,6 +92,9 @@ func (r *run) look() *snapshot {
 	}
 	for _, row := range r.person.query("select subject from notice") {
 		s.courses[row[0]].notices++
+	}
+	for _, row := range r.person.query("select subject, run from last_step") {
+		s.courses[row[0]].lastSteps = append(s.courses[row[0]].lastSteps, row[1])
 	}
 	for _, row := range r.person.query("select subject, role from stock") {
 		s.courses[row[0]].stock = append(s.courses[row[0]].stock, row[1])

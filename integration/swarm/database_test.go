@@ -21,6 +21,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -45,13 +46,16 @@ type process struct {
 		operator.Store
 	}
 	db *sql.DB
-	// exec, execInTx, count and forEach use store.DB(), as a repository would.
+	// exec, execAround, count and forEach use store.DB(), as a repository would. execAround runs
+	// its statement in a transaction, and calls meanwhile before it ends that transaction.
 	exec             func(ctx context.Context, statement string) error
-	execInTx         func(ctx context.Context, statement string, end ending) error
+	execAround       func(ctx context.Context, statement string, end ending, meanwhile func() error) error
 	count            func(ctx context.Context, query string) (int, error)
 	forEach          func(ctx context.Context, query string, row *string, do func() error) error
 	connectionsInUse func() int
 	close            func()
+	// execOnDriver runs a statement in the event's transaction, behind the back of the store.
+	execOnDriver func(ctx context.Context, statement string) error
 	// isFinishing reports whether the Shutdown of its outbox.Publisher has begun.
 	isFinishing atomic.Bool
 }
@@ -131,12 +135,15 @@ func (p *process) openPgx(config *pgxpool.Config) {
 	store := must(postgres.Open(p.alive, pool, options...))
 	p.store, p.db = store, stdlib.OpenDBFromPool(pool)
 	p.exec = func(ctx context.Context, statement string) error { return errorOf(store.DB().Exec(ctx, statement)) }
-	p.execInTx = func(ctx context.Context, statement string, end ending) error {
+	p.execAround = func(ctx context.Context, statement string, end ending, meanwhile func() error) error {
 		tx, err := store.DB().Begin(ctx)
 		if err != nil {
 			return err
 		}
-		if _, err := tx.Exec(ctx, statement); err != nil || end == withRollback {
+		if _, err = tx.Exec(ctx, statement); err == nil {
+			err = meanwhile()
+		}
+		if err != nil || end == withRollback {
 			return errors.Join(err, tx.Rollback(ctx))
 		}
 		return tx.Commit(ctx)
@@ -151,6 +158,13 @@ func (p *process) openPgx(config *pgxpool.Config) {
 			return err
 		}
 		return errorOf(pgx.ForEachRow(rows, []any{row}, do))
+	}
+	p.execOnDriver = func(ctx context.Context, statement string) error {
+		tx, err := idempotency.TxFromContext[pgx.Tx](ctx)
+		if err != nil {
+			return err
+		}
+		return errorOf(tx.Conn().Exec(ctx, statement))
 	}
 	p.connectionsInUse = func() int { return int(pool.Stat().AcquiredConns()) }
 	p.close = func() { _ = p.db.Close(); pool.Close(); p.kill() }
@@ -168,13 +182,16 @@ func (p *process) openSQL(db *sql.DB, size int, dialect sqlstore.Dialect, option
 	p.exec = func(ctx context.Context, statement string) error {
 		return errorOf(store.DB().ExecContext(ctx, statement))
 	}
-	p.execInTx = func(ctx context.Context, statement string, end ending) error {
+	p.execAround = func(ctx context.Context, statement string, end ending, meanwhile func() error) error {
 		ctx = context.WithValue(ctx, transactionKey{}, ctx)
 		tx, err := store.DB().BeginTx(ctx, nil)
 		if err != nil {
 			return err
 		}
-		if _, err := tx.ExecContext(ctx, statement); err != nil || end == withRollback {
+		if _, err = tx.ExecContext(ctx, statement); err == nil {
+			err = meanwhile()
+		}
+		if err != nil || end == withRollback {
 			return errors.Join(err, tx.Rollback())
 		}
 		return tx.Commit()
@@ -196,8 +213,15 @@ func (p *process) openSQL(db *sql.DB, size int, dialect sqlstore.Dialect, option
 		}
 		return errors.Join(err, rows.Err())
 	}
+	p.execOnDriver = func(ctx context.Context, statement string) error {
+		return sqltest.ExecOnDriver(ctx, store.DB(), statement)
+	}
 	p.connectionsInUse = func() int { return db.Stats().InUse }
 	p.close = func() { _, _ = store.DB().Close(), db.Close(); p.kill() }
+}
+
+func (p *process) execInTx(ctx context.Context, statement string, end ending) error {
+	return p.execAround(ctx, statement, end, func() error { return nil })
 }
 
 func errorOf[T any](_ T, err error) error { return err }

@@ -69,7 +69,7 @@ var (
 	hidesEnd = choice("hides-ended-context", off, off, "on")
 	// The handler counts the earlier effects of its ordering key.
 	reads = toggle("reads")
-	// The handler writes in a transaction of its own, rolls that back, and goes on.
+	// The handler writes in a transaction of its own, rolls that back, and goes on. It may register an AfterCommit callback meanwhile.
 	ownRollbacks = toggle("own-rollbacks")
 	// The store has WithStatementRollback, and the handler swallows a failed write or, on PostgreSQL, a rejected statement in some events.
 	statementRollback = toggle("statement-rollback")
@@ -83,6 +83,27 @@ var (
 	failingMiddleware = choice("failing-middleware", off, "on", "on").onlyIf(having(returns))
 	// The handlers are added after router.Run, each with middleware of its own.
 	lateHandlers = choice("late-handlers", off, off, "on")
+	// The other middleware comes from a router plugin, which is added after Install.
+	pluginMiddleware = toggle("plugin-middleware").onlyIf(func(s setup) bool { return !s.has(lateHandlers) })
+	// The handler acks its messages itself, on its first or its last line.
+	earlyAcks = choice("early-acks", off, off, "first", "last")
+	// The handler swallows the errors of its writes in some events, whichever fault has caused them.
+	swallowsErrors = toggle("swallows-errors")
+)
+
+// These features are slips, which are the flaws that careless_test.go describes.
+var (
+	writesWithoutContext   = toggle("writes-without-context")
+	messagesWithoutContext = toggle("messages-without-context").onlyIf(having(usesOutbox))
+	rejectedMessages       = toggle("rejected-messages").onlyIf(having(usesOutbox))
+	// Two messages have one topic and event ID, so their consumer would skip the second.
+	repeatedIDs = toggle("repeated-ids").onlyIf(having(usesOutbox))
+	// The handler commits a transaction inside another one, which it then rolls back.
+	overlappingTxs = toggle("overlapping-transactions")
+	// The handler executes COMMIT or ROLLBACK as SQL.
+	commitsAsSQL = toggle("commits-as-sql")
+	// Only MariaDB lets a transaction go on after a lock timeout. On SQLite, the handler has the only lock.
+	lockTimeouts = choice("lock-timeouts", off, "on", "on").onlyIf(func(s setup) bool { return s[store] == "mariadb" })
 )
 
 // These features make up the traffic.
@@ -105,7 +126,8 @@ var (
 	canceledQueries = toggle("canceled-queries").onlyIf(having(plainErrors))
 	// The handler succeeds, but a deferred constraint makes the database refuse the COMMIT. MariaDB has no such constraints.
 	refusedCommits = toggle("refused-commits").onlyIf(func(s setup) bool { return s[store] != "mariadb" })
-	// The handler executes COMMIT, and then fails. docs/limits.md admits a loss if a crash or a second consumer comes before the claim is withdrawn.
+	// The handler executes COMMIT on the driver's connection, where the store can't refuse it, and then fails.
+	// docs/limits.md admits a loss if a crash or a second consumer comes before the claim is withdrawn.
 	earlyCommits = toggle("early-commits").onlyIf(func(s setup) bool {
 		// Only the first instance withdraws the claim, and only while it may hold the message.
 		isWithdrawalSlow := s.has(badDatabase) || s[store] == "sqlite" && s.has(backlog) && s.has(slowEvents)

@@ -2,6 +2,7 @@ package swarm
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -16,8 +17,9 @@ const grace = 3 * time.Second
 // followers each get a row for each event, and a message if there is an outbox.
 var followers = []string{"a", "b"}
 
-// notifyCarelessly is the last work of a handler. It returns nil once its context has ended, whatever is still missing.
-func (in *instance) notifyCarelessly(handler, transaction string, msgs []*message.Message) error {
+// notifyCarelessly is the last work of a handler. It returns nil if the end of its context
+// interrupts it, whatever is still missing. It never calls Err, since the library would notice that.
+func (in *instance) notifyCarelessly(handler string, msgs []*message.Message) error {
 	if !in.has(hidesEnd) {
 		return nil
 	}
@@ -25,42 +27,58 @@ func (in *instance) notifyCarelessly(handler, transaction string, msgs []*messag
 	err := in.lookUp(msgs[0].Context(), in.unit/2)
 	for _, msg := range msgs {
 		if err == nil {
-			err = in.notify(msg.Context(), handler+"/"+msg.UUID, transaction, in.unit/time.Duration(4*len(msgs)))
+			err = in.notify(msg.Context(), handler+"/"+msg.UUID, in.unit/time.Duration(4*len(msgs)))
 		}
 	}
-	ended := msgs[0].Context().Err()
-	if ended == nil {
+	if !isContextError(err) {
 		return err
 	}
 	for _, msg := range msgs {
-		in.add(entry{actor: in.name, kind: hidError, subject: handler + "/" + msg.UUID, err: ended})
+		in.add(entry{actor: in.name, kind: hidError, subject: handler + "/" + msg.UUID, err: err})
 	}
 	return nil
 }
 
+func isContextError(err error) bool {
+	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+}
+
 // lookUp waits for another service. That is often slow during a shutdown, so that some handlers outlast their grace.
 func (in *instance) lookUp(ctx context.Context, usual time.Duration) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	if err := sleep(ctx, in.upTo(hidesEnd, usual)); err != nil || !in.hasShutDownBy(in.name, time.Since(in.began)) || !in.strikes(hidesEnd, 2) {
+	if err := in.request(ctx, in.upTo(hidesEnd, usual)); err != nil || !in.hasShutDownBy(in.name, time.Since(in.began)) || !in.strikes(hidesEnd, 2) {
 		return err
 	}
-	return sleep(ctx, in.upTo(hidesEnd, 3*grace))
+	return in.request(ctx, in.upTo(hidesEnd, 3*grace))
+}
+
+// request learns that ctx has ended either from a derived context, or from the Done channel alone.
+func (in *instance) request(ctx context.Context, takes time.Duration) error {
+	if in.below(hidesEnd, 2) == 0 {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		return sleep(ctx, takes)
+	}
+
+	select {
+	case <-time.After(takes):
+		return nil
+	case <-ctx.Done():
+	}
+
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= 0 {
+		return context.DeadlineExceeded
+	}
+	return context.Canceled
 }
 
 // notify ignores the errors of its look-ups, so the end of the context shows only in its rows and statements.
-func (in *instance) notify(ctx context.Context, subject, transaction string, usual time.Duration) error {
+func (in *instance) notify(ctx context.Context, subject string, usual time.Duration) error {
 	var follower string
 	return in.forEach(ctx, "select '"+strings.Join(followers, "' union all select '")+"'", &follower, func() error {
 		_ = in.lookUp(ctx, usual)
 		// A cancelled savepoint would wait for a mutex during Publish, and that stops the simulated clock.
 		err := in.exec(ctx, "insert into notice values ('"+subject+"')")
-		isHidden := err != nil && ctx.Err() != nil
-		if isHidden {
-			in.use(statementRollback)
-			in.add(entry{actor: in.name, kind: lostWrite, subject: subject, transaction: transaction, err: err})
-		}
-		if err != nil && !isHidden || !in.has(usesOutbox) {
+		if err != nil || !in.has(usesOutbox) {
 			return err
 		}
 		msg := message.NewMessageWithContext(ctx, watermill.NewUUID(), []byte(subject))
@@ -82,19 +100,12 @@ func (c *course) lacksWork() bool {
 	return c.has(hidesEnd) && c.isNewlyDone() && !c.isClosed() && (c.notices != len(followers) || slices.ContainsFunc(followers, lacksMessage))
 }
 
-// hasLostAWrite reports whether the committed run has swallowed the error of a statement whose
-// context had ended.
-func (c *course) hasLostAWrite() bool {
-	return c.isNewlyDone() && slices.ContainsFunc(c.find(lostWrite, c.subject), func(e entry) bool {
-		return e.transaction == c.startOfCommittedRun().transaction
-	})
-}
-
-// wasTooSlow reports whether the committed run has outlasted its grace, its Timeout or the longest hold, as in docs/troubleshooting.md.
-func (c *course) wasTooSlow() bool {
-	start := c.startOfCommittedRun()
-	return slices.ContainsFunc(ofKind(hidError, c.aboutAfter(c.subject, start)), func(end entry) bool {
-		mayBeRecalled := c.has(rebalances) || c.has(lostAcks) || c.has(pauses) || c.setup[delivery] == "competing"
-		return c.hasShutDownBy(end.actor, end.at-grace) || end.blames(context.DeadlineExceeded) || c.has(shortHold) && mayBeRecalled
-	})
+// isCutShort reports whether a handler's context has ended during the grace period of a shutdown,
+// without another reason such as its Timeout or the longest hold. See docs/troubleshooting.md.
+func (c *course) isCutShort(end entry) bool {
+	isInGracePeriod := c.hasShutDownBy(end.actor, end.at) && !c.hasShutDownBy(end.actor, end.at-grace)
+	hasCrashed := slices.ContainsFunc(c.all(crashed), func(e entry) bool { return e.actor == end.actor })
+	mayBeRecalled := c.has(rebalances) || c.has(lostAcks) || c.has(pauses) || c.setup[delivery] == "competing"
+	hasOtherReason := hasCrashed || end.blames(context.DeadlineExceeded) || c.has(shortHold) && mayBeRecalled
+	return isInGracePeriod && !hasOtherReason
 }

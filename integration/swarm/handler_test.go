@@ -40,6 +40,9 @@ func (in *instance) handleAll(handler string, msgs ...*message.Message) (produce
 			in.note(in.name, startedLate, handler+"/"+msg.UUID, "")
 		}
 	}
+	in.ackAt("first", msgs)
+	defer in.ackAt("last", msgs)
+
 	var firstRun string
 	for _, msg := range msgs {
 		if msg.UUID == "" {
@@ -60,7 +63,7 @@ func (in *instance) handleAll(handler string, msgs ...*message.Message) (produce
 		}
 		// This flaw shows first, because no rollback could undo the work before its COMMIT.
 		if e.flaw == earlyCommits && in.showsFlaw(e, row) {
-			return nil, errors.Join(errFlaw, in.exec(ctx, "commit"))
+			return nil, errors.Join(errFlaw, in.execOnDriver(ctx, "commit"))
 		}
 		if err = in.work(ctx, e, row); err != nil {
 			return nil, err
@@ -72,7 +75,7 @@ func (in *instance) handleAll(handler string, msgs ...*message.Message) (produce
 		}
 		produced = append(produced, in.messages(ctx, e, row, returned)...)
 	}
-	return produced, in.notifyCarelessly(handler, firstRun, msgs)
+	return produced, in.notifyCarelessly(handler, msgs)
 }
 
 func (in *instance) work(ctx context.Context, e *event, row effect) (err error) {
@@ -94,7 +97,7 @@ func (in *instance) work(ctx context.Context, e *event, row effect) (err error) 
 			return err
 		}
 	}
-	if err := in.write(ctx, insertEffect(row)); err != nil && !in.swallowsPassingFaults(e) {
+	if err := in.swallow(in.write(ctx, insertEffect(row)), e, row, in.has(savepoints)); err != nil {
 		return err
 	}
 	if err := in.swallowRejection(ctx, e); err != nil {
@@ -103,21 +106,14 @@ func (in *instance) work(ctx context.Context, e *event, row effect) (err error) 
 	if err := in.rollBack(ctx, e, row, afterWrite); err != nil {
 		return err
 	}
-	if err := in.updateHotRows(ctx, e); err != nil {
+	if err := in.swallow(in.updateHotRows(ctx, e), e, row, false); err != nil {
 		return err
 	}
 	if err := in.publish(ctx, e, row); err != nil {
 		return err
 	}
-	if in.has(afterCommit) {
-		err := idempotency.AfterCommit(ctx, func(context.Context) error {
-			in.use(afterCommit)
-			in.note(in.name, ranAfterCommit, row.subject, row.run)
-			return nil
-		})
-		if !in.goesOnAfter(err) {
-			return err
-		}
+	if err := in.awaitCommit(ctx, e, row); err != nil {
+		return err
 	}
 	if e.takes == 0 {
 		return nil
@@ -132,7 +128,27 @@ func (in *instance) rollBack(ctx context.Context, e *event, row effect, now mome
 		return nil
 	}
 	in.use(ownRollbacks)
-	return in.execInTx(ctx, insertEffect(row), withRollback)
+	return in.execAround(ctx, insertEffect(row), withRollback, func() error {
+		return in.registerAfterCommit(ctx, row.subject, "for work that was rolled back")
+	})
+}
+
+// awaitCommit registers the run's AfterCommit callback, in some events from a transaction that commits.
+func (in *instance) awaitCommit(ctx context.Context, e *event, row effect) error {
+	if !in.has(afterCommit) {
+		return nil
+	}
+
+	register := func() error {
+		if err := in.registerAfterCommit(ctx, row.subject, row.run); !in.goesOnAfter(err) {
+			return err
+		}
+		return nil
+	}
+	if in.has(savepoints) && dice(in.seed, "callback in savepoint", e.id).IntN(3) == 0 {
+		return in.execAround(ctx, "insert into scratch values (1)", withCommit, register)
+	}
+	return register()
 }
 
 // swallowRejection carries on after PostgreSQL rejects a statement. This isn't a flaw, so the rules don't excuse an event that fails
@@ -148,12 +164,6 @@ func (in *instance) swallowRejection(ctx context.Context, e *event) error {
 	}
 	in.use(statementRollback)
 	return nil
-}
-
-// swallowsPassingFaults reports whether the handler relies on WithStatementRollback to fail an attempt whose write was lost. With
-// database/sql, the option can't see a timeout that the handler has set itself.
-func (in *instance) swallowsPassingFaults(e *event) bool {
-	return in.has(statementRollback) && in.setup[timeout] != "inside" && dice(in.seed, "passing fault", e.id).IntN(2) == 0
 }
 
 // goesOnAfter reports whether the handler goes on after a call of the library.
@@ -205,6 +215,9 @@ func (in *instance) failBehindBreaker(ctx context.Context, e *event, row effect)
 }
 
 func (in *instance) fail(ctx context.Context, e *event, row effect) error {
+	if e.hasSlip() {
+		return in.slip(ctx, e, row)
+	}
 	if !in.showsFlaw(e, row) {
 		return nil
 	}

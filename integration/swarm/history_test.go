@@ -32,6 +32,7 @@ const (
 	early          kind = "delayed message is early by"
 	audited        kind = "left-out handler published"
 	notified       kind = "follower's message published"
+	finished       kind = "message of the last step published"
 	hidError       kind = "handler hides the end of its context"
 	lostWrite      kind = "handler swallows a failed write"
 	deadLetter     kind = "dead letter published"

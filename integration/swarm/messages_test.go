@@ -143,6 +143,10 @@ func (p publisher) arrive(way kind, sent *message.Message) {
 	case audited, notified:
 		p.note(p.name, way, string(sent.Payload), sent.Metadata["follower"])
 		return
+	case finished:
+		// The UUID takes the place of the role, because a consumer tells messages apart by their IDs.
+		p.add(entry{actor: p.name, kind: way, subject: string(sent.Payload), detail: sent.Metadata["run"], role: sent.UUID})
+		return
 	}
 	p.use(encrypts, severalMessages)
 	if way == forwarded && p.isFinishing.Load() {

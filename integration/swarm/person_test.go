@@ -33,6 +33,8 @@ func (r *run) newPerson() *person {
 		"create table stock (subject text, role text)",
 		"create table audit (subject text)",
 		"create table notice (subject text)",
+		"create table last_step (subject text, run text)",
+		"create table scratch (n int)",
 		"create table total (id int primary key, n int)",
 		"insert into total values (0, 0), (1, 0), (2, 0)",
 	} {

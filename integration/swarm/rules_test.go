@@ -29,19 +29,12 @@ var eventRules = map[string]func(c *course) bool{
 	"Claim and effect commit together": func(c *course) bool {
 		return c.isDone() == c.isClaimed || c.age > retentionPeriod
 	},
+	"No run commits part of an event": (*course).isWhole,
 	"A failed run commits nothing": func(c *course) bool {
 		return !slices.ContainsFunc(c.find(spoilt, c.subject), c.isOfCommittedRun)
 	},
 	"An instance starts no event that it can no longer ack": func(c *course) bool { return !c.saw(startedLate, c.subject) },
-	"A deployment cuts no handler short":                    func(c *course) bool { return !c.lacksWork() || c.wasTooSlow() },
-	"With statement rollback, an ended context loses no write": func(c *course) bool {
-		return !c.has(statementRollback) || !c.hasLostAWrite()
-	},
-	"The log names each event that lacks work": func(c *course) bool {
-		return !c.lacksWork() || slices.ContainsFunc(c.aboutAfter(c.subject, c.startOfCommittedRun()), func(e entry) bool {
-			return e.kind == logged && strings.Contains(e.detail, "work may be missing")
-		})
-	},
+	"A deployment cuts no handler short":                    func(c *course) bool { return !slices.ContainsFunc(c.find(hidError, c.subject), c.isCutShort) },
 
 	"No payment is made twice": func(c *course) bool { return len(c.find(charged, c.payment)) <= 1 },
 	"An effect has the receipt of its payment": func(c *course) bool {

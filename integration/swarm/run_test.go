@@ -133,6 +133,9 @@ func newRun(t *testing.T, seed uint64, s setup) *run {
 	t.Cleanup(func() { r.finish(running) })
 	r.events, r.database, r.broker = r.drawEvents(), r.newDatabase(), r.newBroker()
 	r.onward, r.person = r.newSimulatedBroker(stockHandler), r.newPerson()
+	if s.has(lockTimeouts) {
+		r.holdLock()
+	}
 	t.Cleanup(r.shutDown)
 	return r
 }

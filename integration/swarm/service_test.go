@@ -70,7 +70,7 @@ func (r *run) start() *instance {
 		}
 		forward()
 	} else {
-		router.AddMiddleware(in.besideStock)
+		in.addMiddleware(router)
 		for _, handler := range r.allHandlers {
 			in.addHandler(router, handler)
 		}
@@ -138,6 +138,18 @@ func (in *instance) middleware() (all []message.HandlerMiddleware) {
 		})
 	}
 	return all
+}
+
+func (in *instance) addMiddleware(router *message.Router) {
+	if !in.has(pluginMiddleware) {
+		router.AddMiddleware(in.besideStock)
+		return
+	}
+
+	router.AddPlugin(func(router *message.Router) error {
+		router.AddMiddleware(in.besideStock)
+		return nil
+	})
 }
 
 // besideStock applies the other middleware to all handlers but the next one, so that nobody has to replay its dead letters.
@@ -245,7 +257,7 @@ func (in *instance) observe(_ context.Context, result idempotency.Result) {
 	switch result.Outcome {
 	case idempotency.Processed:
 		e.kind = processed
-		in.use(store, isolation, smallPool, server, delivery, twoHandlers, twoInstances, timeout, copiesEvents, savepoints, hotRows, reads, lateHandlers, withPause)
+		in.use(store, isolation, smallPool, server, delivery, twoHandlers, twoInstances, timeout, copiesEvents, savepoints, hotRows, reads, lateHandlers, pluginMiddleware, withPause)
 		if result.BatchSize != 1 || in.setup[delivery] == "serial" {
 			in.use(handlerKind)
 		}

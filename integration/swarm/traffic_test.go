@@ -103,6 +103,9 @@ func (r *run) drawEvents() (events []*event) {
 		if dice(r.seed, "refusal", i).IntN(6*rarer) == 0 && e.flaw == nil && r.has(refusedCommits) {
 			e.flaw = refusedCommits
 		}
+		if e.flaw == nil {
+			e.flaw = r.drawSlip(i, rarer)
+		}
 		switch e.flaw {
 		case badEvents, permanentErrors, prematureEvents:
 			e.failures = math.MaxInt
