@@ -98,7 +98,7 @@ func (j joinedTx) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResu
 func (j joinedTx) Prepare(ctx context.Context, name, query string) (*pgconn.StatementDescription, error) {
 	// A statement that runs by name hides its text, so this is the only chance to refuse it.
 	if sqltext.PostgreSQL.Effects(query).Forbidden != "" {
-		return nil, j.eventTx.Refuse(handlertx.ErrRefused)
+		return nil, j.eventTx.Refuse(handlertx.ErrRefused) //nolint:contextcheck // Nothing is sent.
 	}
 
 	var description *pgconn.StatementDescription

@@ -169,6 +169,7 @@ func TestInterruptedHandler(t *testing.T) {
 		inner := setup(t)
 
 		b, _, _ := interrupt(t, false, func(ctx context.Context) {
+			//nolint:contextcheck // The message carries it.
 			_, _ = inner.Middleware.Middleware(skipsOnError(time.Second))(message.NewMessageWithContext(ctx, "inner", nil))
 			<-time.After(slowWork)
 		})

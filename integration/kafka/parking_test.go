@@ -64,7 +64,7 @@ func TestParkingHoldsAnEventWhoseRecordItCannotRead(t *testing.T) {
 
 // keyRecorder remembers the key that was looked up in it.
 type keyRecorder struct {
-	context.Context //nolint:containedctx // It is a context itself.
+	context.Context
 
 	key any
 }

@@ -70,7 +70,7 @@ func (in *instance) botch(ctx context.Context, slip *feature, row effect) error 
 		defer cancel()
 		write = func() error { return in.exec(unrelated, insert) }
 	case messagesWithoutContext:
-		msgs = lastMessages(context.Background(), row) //nolint:contextcheck // This is the mistake.
+		msgs = lastMessages(context.Background(), row)
 	case rejectedMessages:
 		// Copy drops the context, and the outbox rejects a call whose messages have different ones.
 		msgs[1] = msgs[1].Copy()

@@ -179,16 +179,14 @@ func testSwallowedErrors(t *testing.T, d dbtest.Driver) {
 		}))
 
 		db.requireOutcome(t, idempotency.ErrTxEnded.Error(), func(h handle) {
-			kept.ctx = h.ctx
-			require.Error(t, kept.try(dbtest.WriteLabel))
+			require.Error(t, handle{t: t, ctx: h.ctx, on: kept.on}.try(dbtest.WriteLabel))
 		})
 	})
 
 	t.Run("another event's context", func(t *testing.T) {
 		var kept handle
 		require.NoError(t, db.deliver(t, db.middleware(t), func(h handle) {
-			kept = h
-			kept.ctx = context.WithoutCancel(h.ctx)
+			kept = handle{t: t, ctx: context.WithoutCancel(h.ctx), on: h.on}
 		}))
 
 		db.requireOutcome(t, idempotency.ErrTxEnded.Error(), func(handle) { require.Error(t, kept.try(dbtest.WriteLabel)) })

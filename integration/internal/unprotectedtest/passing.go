@@ -73,7 +73,7 @@ func (db database) takeLabels(t *testing.T) int {
 
 // deliverTwice delivers an event whose context ends, and then redelivers it. It returns how often
 // the handler ran.
-func (db database) deliverTwice(t *testing.T, subscriberID string, isTimeout bool, handler slowHandler) (runs int) {
+func (db database) deliverTwice(t *testing.T, isTimeout bool, handler slowHandler) (runs int) {
 	first, shutDown := context.WithTimeout(t.Context(), handlerTimeout)
 	defer shutDown()
 
@@ -89,7 +89,7 @@ func (db database) deliverTwice(t *testing.T, subscriberID string, isTimeout boo
 		}
 		slowCall(ctx)
 	}
-	deliver := db.subscribe(t, subscriberID, func(ctx context.Context) {
+	deliver := db.subscribe(t, withOption, func(ctx context.Context) {
 		runs++
 		handler(ctx, write, callAPI)
 	})
@@ -106,12 +106,12 @@ func testEndedContext(t *testing.T, d dbtest.Driver) {
 
 		for _, isTimeout := range []bool{false, true} {
 			for name, handler := range interruptedHandlers {
-				require.Equal(t, 2, db.deliverTwice(t, withOption, isTimeout, handler), name)
+				require.Equal(t, 2, db.deliverTwice(t, isTimeout, handler), name)
 				require.Equal(t, 2, db.takeLabels(t), name)
 			}
 
 			for name, handler := range finishingHandlers {
-				require.Equal(t, 1, db.deliverTwice(t, withOption, isTimeout, handler), name)
+				require.Equal(t, 1, db.deliverTwice(t, isTimeout, handler), name)
 				require.Equal(t, 2, db.takeLabels(t), name)
 			}
 		}
@@ -156,7 +156,7 @@ func testDetachedTransaction(t *testing.T, d dbtest.Driver) {
 	d.Simulate(t, func(t *testing.T) {
 		db := openWithStatementRollback(t, d)
 
-		runs := db.deliverTwice(t, withOption, true, func(ctx context.Context, write, callAPI func(context.Context)) {
+		runs := db.deliverTwice(t, true, func(ctx context.Context, write, callAPI func(context.Context)) {
 			write(ctx)
 			callAPI(context.WithoutCancel(ctx))
 
@@ -177,7 +177,7 @@ func testPublishAfterARefusal(t *testing.T, d dbtest.Driver) {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, publisher.Shutdown()) })
 
-	runs := db.deliverTwice(t, withOption, false, func(ctx context.Context, write, callAPI func(context.Context)) {
+	runs := db.deliverTwice(t, false, func(ctx context.Context, write, callAPI func(context.Context)) {
 		ctx, cancel := context.WithTimeout(ctx, time.Hour)
 		defer cancel()
 		callAPI(ctx)

@@ -24,7 +24,7 @@ func (d *delivery) withTransaction(ctx context.Context, cancel context.CancelFun
 		Cancel:  cancel,
 		Handler: d.handlerName,
 		Key:     d.claim.Key,
-		Msg:     d.resetStandIn(),
+		Msg:     d.resetStandIn(), //nolint:contextcheck // Running the handler sets its context.
 		Delay:   d.delay,
 		Tx:      tx.Raw(),
 		Calls:   &d.calls,

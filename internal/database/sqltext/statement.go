@@ -29,9 +29,9 @@ func (s statement) isForbidden(syntax Syntax) bool {
 		return s.commitsOnMySQL() || (s.hasVerb("rollback") && s.endsTransaction())
 	case SQLite:
 		return s.endsTransaction() || s.hasVerb("begin", "vacuum")
-	default:
-		return s.endsTransaction()
+	case PostgreSQL:
 	}
+	return s.endsTransaction()
 }
 
 // hasOpenBody reports whether the words so far end inside the body of a SQLite trigger, or of a

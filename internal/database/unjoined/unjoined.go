@@ -132,7 +132,7 @@ func AdmitStatement(ctx context.Context, pool Pool, text string) error {
 	handler := handlerctx.From(ctx)
 	switch {
 	case handler.IsRunning():
-		return admitWithContext(handler, pool, isWrite)
+		return admitWithContext(handler, pool, isWrite) //nolint:contextcheck // ctx derives from handler.
 	case isWrite:
 		return refuse(errWrite)
 	default:

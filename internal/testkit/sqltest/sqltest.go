@@ -138,6 +138,7 @@ func ExecOnDriver(ctx context.Context, db *sql.DB, statement string) error {
 // OnDriver is like [Execute], but uses [ExecOnDriver]. It doesn't need a handler's context.
 func (b Backend) OnDriver(statement string) func(ctx context.Context, tx any) error {
 	return func(ctx context.Context, tx any) error {
+		//nolint:contextcheck // It wraps ctx.
 		return ExecOnDriver(&handlerctx.Context{Context: ctx, Tx: tx, Tracer: noTracer{}}, b.DB(), statement)
 	}
 }
