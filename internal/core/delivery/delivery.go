@@ -166,6 +166,7 @@ func (d *delivery) handleAndCommit(ctx context.Context, cancel context.CancelFun
 
 	d.calls.BeginRun(d.claim.Key)
 	handlerCtx := d.withTransaction(ctx, cancel, tx)
+	defer handlerCtx.Finish()
 	end := transaction.Run(d.Ctx, tx, handlerCtx, d, &d.watch)
 
 	d.applyStandIn(end.Err == nil)
