@@ -313,3 +313,52 @@ func TestHandlerSeesTheReplyToItsMessage(t *testing.T) {
 		})
 	}
 }
+
+// lazySubscriber subscribes in the background, as a decorator that waits for the broker does.
+type lazySubscriber struct {
+	message.Subscriber
+
+	// turn lets one handler subscribe at a time.
+	turn chan struct{}
+}
+
+func (s lazySubscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
+	out := make(chan *message.Message)
+	go func() {
+		defer close(out)
+		<-s.turn
+		messages, err := s.Subscriber.Subscribe(ctx, topic)
+		s.turn <- struct{}{}
+
+		// An error leaves the handler without messages, which fails the test.
+		if err == nil {
+			for msg := range messages {
+				out <- msg
+			}
+		}
+	}()
+	return out, nil
+}
+
+func TestInstallCoversHandlersThatSubscribeLate(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b, r, names := setup(t), newRouter(t), []string{"a", "b", "c", "d"}
+		turn := make(chan struct{}, 1)
+		b.Install(r.Router)
+		r.AddPlugin(func(r *message.Router) error {
+			r.AddSubscriberDecorators(func(sub message.Subscriber) (message.Subscriber, error) { return lazySubscriber{sub, turn}, nil })
+			return nil
+		})
+		for _, name := range names {
+			r.addConsumer(name, "orders", createLabel)
+		}
+		r.start(t)
+		turn <- struct{}{}
+		wait(time.Minute)
+
+		r.publish(t, "orders", order("1"))
+
+		require.Len(t, b.store.Effects(), len(names))
+	})
+}

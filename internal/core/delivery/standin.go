@@ -56,11 +56,16 @@ func (d *delivery) applyStandIn(isCommitted bool) {
 	}
 
 	// Writing to a nacked message would race with the subscriber, which copies it immediately.
-	if isCommitted && !wait.IsClosed(d.msg.Nacked()) {
-		d.msg.UUID = d.standIn.UUID
-		d.msg.Metadata = d.standIn.Metadata
-		d.msg.Payload = d.standIn.Payload
+	if !isCommitted || wait.IsClosed(d.msg.Nacked()) {
+		return
 	}
+
+	// Other goroutines may be reading a UUID that the handler doesn't change.
+	if d.msg.UUID != d.standIn.UUID {
+		d.msg.UUID = d.standIn.UUID
+	}
+	d.msg.Metadata = d.standIn.Metadata
+	d.msg.Payload = d.standIn.Payload
 }
 
 // settleStandIn acks or nacks the stand-in when the delivery ends, for any of the handler's

@@ -25,25 +25,27 @@ type seat struct {
 	taken chan struct{}
 
 	// isClosed is set once the seat has been taken or given up.
-	isClosed atomic.Bool
+	isClosed  atomic.Bool
+	isGivenUp atomic.Bool
 
 	// isLeftOut is set before a message is delivered to a handler that isn't covered.
 	isLeftOut atomic.Bool
 
-	// stopped is closed when the handler is stopped. It's nil until the handler has subscribed.
-	stopped <-chan struct{}
+	// stopped holds a channel that's closed when the handler is stopped, once the handler has
+	// subscribed. Another decorator may put that off, or subscribe in a goroutine of its own.
+	stopped atomic.Value
 }
 
 // reserveSeat appends our middleware for the handler that the router is about to start. The router
-// starts one handler at a time, so no lock is needed.
-func (in *installation) reserveSeat(router *message.Router) {
+// starts one handler at a time.
+func (in *installation) reserveSeat(router *message.Router) *seat {
 	// AddMiddleware doesn't lock the list, which the previous handler reads in its own goroutine.
-	if in.newestSeat != nil {
-		in.newestSeat.close()
+	if previous := in.newestSeat.Load(); previous != nil {
+		previous.close()
 	}
 
 	s := &seat{taken: make(chan struct{})}
-	in.newestSeat = s
+	in.newestSeat.Store(s)
 
 	router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
 		if s.isClosed.Swap(true) {
@@ -52,11 +54,21 @@ func (in *installation) reserveSeat(router *message.Router) {
 		close(s.taken)
 		return in.middleware(s, next)
 	})
+	return s
+}
+
+// currentSeat returns the seat of the subscription's handler. If a handler fails to start, the next
+// call to RunHandlers wraps its subscription in another, and the two share the newer seat.
+func (s *subscription) currentSeat() *seat {
+	if s.seat.isGivenUp.Load() {
+		return s.installation.newestSeat.Load()
+	}
+	return s.seat
 }
 
 // expectHandler records that the handler has subscribed with ctx, so the router is about to start it.
 func (s *seat) expectHandler(ctx context.Context) {
-	s.stopped = ctx.Done()
+	s.stopped.Store(ctx.Done())
 }
 
 // awaitHandler reports whether the handler takes the seat before it's stopped.
@@ -72,8 +84,11 @@ func (s *seat) awaitHandler(stopped <-chan struct{}) bool {
 
 // close waits for the seat's handler, and keeps any other handler from taking the seat.
 func (s *seat) close() {
-	if s.stopped != nil {
-		s.awaitHandler(s.stopped)
+	if stopped, _ := s.stopped.Load().(<-chan struct{}); stopped != nil {
+		s.awaitHandler(stopped)
+	} else {
+		// Either the handler has failed to start, or another decorator has let it start unsubscribed.
+		wait.ClosesWithin(s.taken, limits.HandlerStartTimeout)
 	}
-	s.isClosed.Store(true)
+	s.isGivenUp.Store(!s.isClosed.Swap(true))
 }

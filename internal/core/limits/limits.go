@@ -233,8 +233,8 @@ const (
 
 // Startup.
 const (
-	// HandlerStartTimeout limits the wait for the goroutine of a handler that was stopped right
-	// after it subscribed. If another decorator has failed, the router never starts that goroutine.
+	// HandlerStartTimeout limits the wait for the goroutine of a handler that hasn't subscribed, or
+	// was stopped right after it did. If the handler has failed to start, there is no such goroutine.
 	HandlerStartTimeout = 5 * time.Second
 
 	// PredecessorSearch is how long a starting router can spend looking for claims that its
