@@ -134,7 +134,15 @@ func (s oneMessage) Subscribe(ctx context.Context, _ string) (<-chan *message.Me
 	messages := make(chan *message.Message, 1)
 	s.msg.SetContext(ctx)
 	messages <- s.msg
-	context.AfterFunc(ctx, func() { close(messages) })
+
+	// A router that closes while its handler runs holds a mutex, which can stop the simulated clock.
+	context.AfterFunc(ctx, func() {
+		select {
+		case <-s.msg.Acked():
+		case <-s.msg.Nacked():
+		}
+		close(messages)
+	})
 	return messages, nil
 }
 
@@ -357,8 +365,11 @@ func testRetriesLimitSwallowedQueryTimeouts(t *testing.T, d dbtest.Driver) {
 		_ = db.slowQuery(ctx)
 	})
 
+	// Now and then, the driver's cancellation passes for a lost connection, which uses up no retry.
+	// A hold would keep running the handler for a minute.
 	require.False(t, isAcked)
-	require.Equal(t, firstRunAndRetries, runs)
+	require.GreaterOrEqual(t, runs, firstRunAndRetries)
+	require.LessOrEqual(t, runs, 2*firstRunAndRetries)
 	require.Zero(t, db.takeLabels(t))
 	require.ErrorContains(t, err, "context.WithoutCancel")
 }
