@@ -7,7 +7,7 @@ require (
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/jackc/pgx/v5 v5.14.1
 	github.com/stretchr/testify v1.12.1
-	github.com/watermill-idempotency/idempotency v0.0.0-20270105104322-fa07b869a394
+	github.com/watermill-idempotency/idempotency v0.0.0-20270105111356-d5c544e13d5c
 	modernc.org/sqlite v1.38.2
 )
 
