@@ -39,6 +39,7 @@ func Open(t *testing.T, db *sql.DB, d sqlstore.Dialect, schema string) Backend {
 	var err error
 	b.Store, err = sqlstore.New(t.Context(), db, d, sqlstore.WithSchema(schema))
 	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, b.DB().Close()) })
 	b.Exec(t, "create table {schema}.effect (name text not null)")
 	if d == sqlstore.MySQL() {
 		b.Exec(t, "create procedure {schema}.implicit_commit() drop table if exists nothing")
