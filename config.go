@@ -85,13 +85,21 @@ func (c *config) validate() error {
 func (c *config) validateSubscriberOptions() []error {
 	var errs []error
 
+	// Nothing in the database can tell a second service from a second instance of this one.
+	if c.subscriberPrefix == nil && c.subscriberID == nil && c.subscriberIDs == nil {
+		errs = append(errs, errors.New("a subscriber prefix is required, or services that share a database could skip each other's events; "+
+			`in a new service, add idempotency.WithSubscriberPrefix("my-service."); `+
+			`in one that has already run without a prefix, add idempotency.WithSubscriberPrefix(""), `+
+			"since any other prefix loses track of its claims and parked events, and redelivered events would be applied twice"))
+	}
+
 	if c.subscriberID != nil {
 		if err := event.CheckID(*c.subscriberID, MaxSubscriberIDLength); err != nil {
 			errs = append(errs, fmt.Errorf("WithSubscriberID: %w", err))
 		}
 	}
 
-	if c.subscriberPrefix != nil {
+	if c.subscriberPrefix != nil && *c.subscriberPrefix != "" {
 		if err := event.CheckID(*c.subscriberPrefix, MaxSubscriberIDLength); err != nil {
 			errs = append(errs, fmt.Errorf("WithSubscriberPrefix: %w", err))
 		}

@@ -13,7 +13,7 @@ import (
 // Serve the health check on an internal port for your monitoring. Don't use it as a liveness probe, since a restart
 // won't fix an outage.
 func ExampleMiddleware_Health() {
-	idem, err := idempotency.New(idempotencytest.NewMemStore())
+	idem, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithSubscriberPrefix("shipping."))
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -28,13 +28,10 @@ func (c *config) subscriberIDOf(handler string) (string, error) {
 			return "", err
 		}
 
-	case c.subscriberIDs != nil:
+	default:
 		return "", fmt.Errorf("%w: handler %q is missing from the WithSubscriberIDs map; "+
 			"add an entry, using the old subscriber ID if you renamed the handler",
 			ErrSetup, handler)
-
-	default:
-		id = handler
 	}
 
 	if err := event.CheckID(id, MaxSubscriberIDLength); err != nil {

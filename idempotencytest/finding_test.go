@@ -283,7 +283,7 @@ var subscribers = map[string]wrapper{
 
 func consuming(wrap wrapper, handle func(u *uploads, msg *message.Message) error) start {
 	return func(u *uploads) *message.Router {
-		idem, err := idempotency.New(u.store, idempotency.WithLogger(watermill.NopLogger{}))
+		idem, err := idempotency.New(u.store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 		require.NoError(u, err)
 		router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 		require.NoError(u, err)

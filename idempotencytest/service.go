@@ -77,7 +77,7 @@ type Service struct {
 func (s *Service) Handle(store idempotency.Store, handler any, opts ...idempotency.Option) *message.Router {
 	s.Helper()
 
-	defaults := []idempotency.Option{idempotency.WithLogger(watermill.NopLogger{})}
+	defaults := []idempotency.Option{idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{})}
 	idem, err := idempotency.New(store, append(defaults, opts...)...)
 	if err != nil {
 		s.Fatal(err)

@@ -28,7 +28,11 @@ func Example() {
 	m := metrics.New(store, retention)
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(m)
-	idem, err := idempotency.New(store, idempotency.WithRetention(retention), idempotency.WithObservers(m.Observe))
+	idem, err := idempotency.New(store,
+		idempotency.WithSubscriberPrefix("shipping."),
+		idempotency.WithRetention(retention),
+		idempotency.WithObservers(m.Observe),
+	)
 	check(err)
 
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})

@@ -212,7 +212,7 @@ func (s *service) crashAfterCommit(t *testing.T, event *message.Message, to mess
 	context.AfterFunc(ctx, func() { close(orders) })
 
 	router := message.NewDefaultRouter(nil)
-	idem, err := idempotency.New(s.store, idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(s.store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(t, err)
 	idem.Install(router)
 	router.AddHandler("remind", "orders", orders, "orders", crashing{Publisher: to, stop: stop}, handler)

@@ -63,7 +63,7 @@ func (s *service) routeEvent(
 		}
 	})
 
-	idem, err := idempotency.New(s.store, idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(s.store, idempotency.WithSubscriberPrefix(""), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(t, err)
 	idem.Install(router)
 	orders := make(subscription, 1)

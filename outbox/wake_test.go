@@ -122,7 +122,7 @@ func TestBatchWakesTheForwarder(t *testing.T) {
 		// The pool of setup has a hook, which prevents batches.
 		store, err := postgres.New(t.Context(), pgtest.Pool(t, 4), postgres.WithSchema(s.schema))
 		require.NoError(t, err)
-		idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
+		idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 		require.NoError(t, err)
 		idem.Install(router)
 		orders, sizes := make(subscription, events), make(chan int, 2*events)
@@ -294,7 +294,7 @@ func TestClosingRouterWakesNobody(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, router, orders := setup(t), message.NewDefaultRouter(nil), lingering{make(chan context.Context, 1)}
-		idem, err := idempotency.New(s.store, idempotency.WithLogger(watermill.NopLogger{}))
+		idem, err := idempotency.New(s.store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 		require.NoError(t, err)
 		idem.Install(router)
 		publisher, begun := s.openPublisher(t, gochannel.NewGoChannel(gochannel.Config{}, nil)), make(chan struct{})

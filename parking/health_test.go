@@ -26,7 +26,7 @@ type checked struct {
 
 func (s *shop) startChecked(handle message.NoPublishHandlerFunc) checked {
 	s.Helper()
-	idem, err := idempotency.New(s.store, idempotency.WithRetries(0), idempotency.WithLogger(s.log.Logger()))
+	idem, err := idempotency.New(s.store, idempotency.WithSubscriberPrefix(""), idempotency.WithRetries(0), idempotency.WithLogger(s.log.Logger()))
 	require.NoError(s, err)
 	in := newFeed(s.T)
 	s.claims = nil

@@ -156,7 +156,7 @@ func (s *shop) try(addHandlers func(*message.Router)) (stop func(), err error) {
 	require.NoError(s, err)
 	router.AddMiddleware(s.outer...)
 	if s.claims != nil {
-		idem, err := idempotency.New(s.claims, append([]idempotency.Option{idempotency.WithRetries(0), idempotency.WithLogger(s.log.Logger())}, s.middleware...)...)
+		idem, err := idempotency.New(s.claims, append([]idempotency.Option{idempotency.WithSubscriberPrefix(""), idempotency.WithRetries(0), idempotency.WithLogger(s.log.Logger())}, s.middleware...)...)
 		require.NoError(s, err)
 		idem.Install(router)
 	}

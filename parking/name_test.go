@@ -140,7 +140,7 @@ func TestEachHandlerParksInTheStoreOfItsMiddleware(t *testing.T) {
 		s.claims = nil
 		s.run(func(router *message.Router) {
 			for name, tenant := range tenants {
-				idem, err := idempotency.New(tenant.store, idempotency.WithLogger(s.log.Logger()))
+				idem, err := idempotency.New(tenant.store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(s.log.Logger()))
 				require.NoError(t, err)
 				idem.Install(router, name)
 				tenant.handler(name, s.subscriber("label", feeds[name]), func(*message.Message) error { return idempotency.Permanent(errBroken) })(router)
@@ -180,7 +180,7 @@ func TestOuterMiddlewareWithAnotherIDHoldsMessages(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, sub := newShop(t), newFeed(t)
-		outer, err := idempotency.New(s.store, idempotency.WithLogger(s.log.Logger()))
+		outer, err := idempotency.New(s.store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(s.log.Logger()))
 		require.NoError(t, err)
 		s.outer = append(s.outer, outer.Middleware)
 		s.run(s.handler("create", s.subscriber("label", sub), succeed))

@@ -66,7 +66,7 @@ func TestWaitForAConnectionUsesUpNoRetryAndNoLease(t *testing.T) {
 				sub.atOnce, sub.owner = 8, sub
 				s.outer = append(s.outer, middleware.Timeout(5*time.Second))
 				if holder == "retry without Install" {
-					idem, err := idempotency.New(s.store, idempotency.WithLogger(s.log.Logger()))
+					idem, err := idempotency.New(s.store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(s.log.Logger()))
 					require.NoError(t, err)
 					s.claims, s.outer = nil, append(s.outer, idem.Middleware)
 				}

@@ -405,7 +405,7 @@ func TestNestedHandlerDoesNotParkItsCallersEvent(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s := newShop(t, parking.WithRetries(0))
-		idem, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithRetries(0), idempotency.WithLogger(s.log.Logger()))
+		idem, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithSubscriberPrefix(""), idempotency.WithRetries(0), idempotency.WithLogger(s.log.Logger()))
 		require.NoError(t, err)
 		inner := idem.Middleware(func(*message.Message) ([]*message.Message, error) { return nil, errBroken })
 

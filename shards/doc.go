@@ -10,14 +10,15 @@
 //		tenant, _, _ := strings.Cut(id, "/")
 //		return tenant
 //	})
-//	idem, err := idempotency.New(store, idempotency.WithKey(func(msg *message.Message) (string, error) {
+//	key := idempotency.WithKey(func(msg *message.Message) (string, error) {
 //		tenant, id := msg.Metadata.Get("tenant"), cmp.Or(msg.Metadata.Get(idempotency.EventIDMetadata), msg.UUID)
 //		if tenant == "" || id == "" {
 //			return "", idempotency.ErrMissingKey
 //		}
 //		return tenant + "/" + id, nil
-//	}))
-//	idem.Install(router, "create-label")
+//	})
+//	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix("shipping."), key)
+//	idem.Install(router)
 //
 // In your handler, get the transaction from [idempotency.TxFromContext], or call DB on the store
 // for the event's shard.

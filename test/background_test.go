@@ -149,7 +149,7 @@ func TestBackgroundJobsLogPanicsOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r, logs := newRouter(t), &logtest.Log{}
-		m, err := idempotency.New(&panickingStore{MemStore: idempotencytest.NewMemStore()}, idempotency.WithRetention(time.Hour), idempotency.WithLogger(logs.Brief()))
+		m, err := idempotency.New(&panickingStore{MemStore: idempotencytest.NewMemStore()}, idempotency.WithSubscriberPrefix(""), idempotency.WithRetention(time.Hour), idempotency.WithLogger(logs.Brief()))
 		require.NoError(t, err)
 		m.Install(r.Router)
 		r.AddHandler("shipping", "orders", r.channel, "labels", &topic{}, createLabelFor)

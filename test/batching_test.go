@@ -96,7 +96,7 @@ func setupBatching(t *testing.T, opts ...idempotency.Option) *batching {
 
 func (b *batching) middleware(t *testing.T, store idempotency.Store, opts ...idempotency.Option) *idempotency.Middleware {
 	t.Helper()
-	idem, err := idempotency.New(store, append(opts, idempotency.WithLogger(b.logs.Brief()), idempotency.WithObservers(func(_ context.Context, r idempotency.Result) {
+	idem, err := idempotency.New(store, append(opts, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(b.logs.Brief()), idempotency.WithObservers(func(_ context.Context, r idempotency.Result) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		b.results[r.Key.EventID] = append(b.results[r.Key.EventID], r)

@@ -227,7 +227,7 @@ func TestDebeziumAndOtherOptions(t *testing.T) {
 
 	t.Run("RefusesWithKey", func(t *testing.T) {
 		t.Parallel()
-		_, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithDebezium(), idempotency.WithKey(idempotency.UUIDKey))
+		_, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithSubscriberPrefix(""), idempotency.WithDebezium(), idempotency.WithKey(idempotency.UUIDKey))
 		require.ErrorContains(t, err, "WithDebezium and WithKey both set the event ID")
 	})
 

@@ -373,7 +373,7 @@ func TestDoubleInstallation(t *testing.T) {
 	} {
 		inBubble(t, name, func(t *testing.T) {
 			b := setup(t, subscriber)
-			inner, err := idempotency.New(b.store, append(test.options, idempotency.WithLogger(b.logs.Brief()))...)
+			inner, err := idempotency.New(b.store, append(test.options, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(b.logs.Brief()))...)
 			require.NoError(t, err)
 			handle := b.Middleware.Middleware(test.between(inner.Middleware(createLabel)))
 

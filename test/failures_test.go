@@ -73,7 +73,7 @@ func TestFailureInABusyDatabase(t *testing.T) {
 	start := func(t *testing.T, pub message.Publisher, takes time.Duration, handle func(ctx context.Context)) (*busyStore, *router, *topic) {
 		t.Helper()
 		store, r := &busyStore{faultyStore: setup(t).store, takes: takes}, newRouter(t)
-		idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
+		idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 		require.NoError(t, err)
 		dead, poison := poisonQueue(t)
 		r.AddMiddleware(poison)

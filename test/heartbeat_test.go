@@ -52,7 +52,7 @@ func TestHeartbeatsOfAPausedHandler(t *testing.T) {
 	start := func(t *testing.T, store *heartbeatStore) (p *pausable, heartbeats func() int) {
 		p = newPausable(t)
 		store.MemStore = p.store.MemStore
-		idem, err := idempotency.New(store, idempotency.WithPause(), idempotency.WithLogger(p.logs.Brief()))
+		idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithPause(), idempotency.WithLogger(p.logs.Brief()))
 		require.NoError(t, err)
 		idem.Install(p.Router)
 		p.addConsumer("shipping", "orders", handlerOf(func() error { <-time.After(15 * time.Second); return nil }))

@@ -447,7 +447,7 @@ func TestInstall(t *testing.T) {
 
 	inBubble(t, "NamesTheHandlersThatItDoesNotCover", func(t *testing.T) {
 		b, r := setup(t), newRouter(t)
-		other, err := idempotency.New(b.store, idempotency.WithLogger(b.logs.Brief()))
+		other, err := idempotency.New(b.store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(b.logs.Brief()))
 		require.NoError(t, err)
 		b.Install(r.Router, "create-label")
 		other.Install(r.Router, "create-invoice")

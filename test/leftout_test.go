@@ -104,7 +104,7 @@ func TestWithHandlers(t *testing.T) {
 
 	inBubble(t, "ExpectsTheHandlerOfAnIsolationLevel", func(t *testing.T) {
 		b, r := setup(t), newRouter(t)
-		idem, err := idempotency.New(isolatingStore{b.store}, labelsOnly, idempotency.WithLogger(b.logs.Brief()))
+		idem, err := idempotency.New(isolatingStore{b.store}, idempotency.WithSubscriberPrefix(""), labelsOnly, idempotency.WithLogger(b.logs.Brief()))
 		require.NoError(t, err)
 		idem.Install(r.Router)
 		r.addConsumer("label", "orders", createLabel)
@@ -137,7 +137,7 @@ func TestWithHandlers(t *testing.T) {
 	})
 
 	inBubble(t, "RefusesNil", func(t *testing.T) {
-		_, err := idempotency.New(setup(t).store, idempotency.WithHandlers(nil))
+		_, err := idempotency.New(setup(t).store, idempotency.WithSubscriberPrefix(""), idempotency.WithHandlers(nil))
 
 		require.ErrorContains(t, err, "WithHandlers: the function must not be nil")
 	})

@@ -130,7 +130,7 @@ func setup(t *testing.T, opts ...idempotency.Option) *bundle {
 		b.results = append(b.results, r)
 	}
 	var err error
-	b.Middleware, err = idempotency.New(b.store, append([]idempotency.Option{idempotency.WithLogger(b.logs.Brief()), idempotency.WithObservers(observe)}, opts...)...)
+	b.Middleware, err = idempotency.New(b.store, append([]idempotency.Option{idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(b.logs.Brief()), idempotency.WithObservers(observe)}, opts...)...)
 	require.NoError(t, err)
 	return b
 }

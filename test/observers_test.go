@@ -62,7 +62,7 @@ func TestWithObservers(t *testing.T) {
 
 	t.Run("RefusesNil", func(t *testing.T) {
 		t.Parallel()
-		_, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithObservers(nil))
+		_, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithSubscriberPrefix(""), idempotency.WithObservers(nil))
 		require.ErrorContains(t, err, "WithObservers: an observer must not be nil")
 	})
 }

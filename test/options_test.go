@@ -43,6 +43,15 @@ func TestNew(t *testing.T) {
 		}, "\n"))
 	})
 
+	t.Run("RequiresASubscriberPrefixOrID", func(t *testing.T) {
+		t.Parallel()
+
+		_, err := idempotency.New(store, idempotency.WithRetries(0))
+
+		require.ErrorContains(t, err, `add idempotency.WithSubscriberPrefix("my-service.")`)
+		require.ErrorContains(t, err, `add idempotency.WithSubscriberPrefix(""), since any other prefix loses track of its claims`)
+	})
+
 	t.Run("Refuses", func(t *testing.T) {
 		t.Parallel()
 		for want, options := range map[string][]idempotency.Option{

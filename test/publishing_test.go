@@ -285,7 +285,7 @@ func TestPublishing(t *testing.T) {
 			require.NoError(t, tx.Commit(t.Context(), []*message.Message{left}))
 		}
 		wait(time.Hour)
-		renamed, err := idempotency.New(b.store, idempotency.WithLogger(b.logs.Brief()))
+		renamed, err := idempotency.New(b.store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(b.logs.Brief()))
 		require.NoError(t, err)
 		r, labels := newRouter(t), &topic{}
 		renamed.Install(r.Router)

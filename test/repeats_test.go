@@ -101,7 +101,7 @@ func TestFingerprintFormats(t *testing.T) {
 
 func TestIgnoredFieldsReportMistakes(t *testing.T) {
 	t.Parallel()
-	_, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithIgnoredFields(""), idempotency.WithFingerprint(nil))
+	_, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithSubscriberPrefix(""), idempotency.WithIgnoredFields(""), idempotency.WithFingerprint(nil))
 
 	require.ErrorContains(t, err, "path must not be empty")
 	require.ErrorContains(t, err, "no effect when WithFingerprint is set")

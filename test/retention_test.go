@@ -79,7 +79,7 @@ func TestRetention(t *testing.T) {
 	inBubble(t, "KeepsClaimsWhileTheirBrokerIsDown", func(t *testing.T) {
 		store := setup(t).store
 		start := func() *router {
-			idem, err := idempotency.New(store, idempotency.WithRetention(time.Hour))
+			idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithRetention(time.Hour))
 			require.NoError(t, err)
 			r := newRouter(t)
 			r.addConsumer("shipping", "orders", createLabel)

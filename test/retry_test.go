@@ -46,7 +46,7 @@ func TestHandlerCommitsAndThenFails(t *testing.T) {
 		inBubble(t, cause.Error(), func(t *testing.T) {
 			b, r := setup(t), newRouter(t)
 			store := wrappingStore{b.store, func(tx idempotency.Tx) idempotency.Tx { return committedTx{tx} }}
-			idem, err := idempotency.New(store, idempotency.WithLogger(b.logs.Brief()))
+			idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(b.logs.Brief()))
 			require.NoError(t, err)
 			dead, poison := poisonQueue(t)
 			r.AddMiddleware(poison, middleware.Retry{MaxRetries: 2}.Middleware)

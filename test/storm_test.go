@@ -43,7 +43,7 @@ func TestStorm(t *testing.T) {
 
 	var published, dead []*topic
 	start := func() *router {
-		m, err := idempotency.New(b.store, idempotency.WithLogger(b.logs.Brief()), idempotency.WithRetries(20))
+		m, err := idempotency.New(b.store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(b.logs.Brief()), idempotency.WithRetries(20))
 		require.NoError(t, err)
 		r, labels := newRouter(t), &topic{publish: func(*message.Message) error { return sometimes(errDown) }}
 		queue, poison := poisonQueue(t)

@@ -134,7 +134,7 @@ func TestOneByOneVariable(t *testing.T) {
 func setupWithFields(t *testing.T, outer ...message.HandlerMiddleware) *batching {
 	t.Helper()
 	b := newBatching(t)
-	idem, err := idempotency.New(b.store, idempotency.WithLogger(b.logs.Logger()))
+	idem, err := idempotency.New(b.store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(b.logs.Logger()))
 	require.NoError(t, err)
 	b.AddMiddleware(outer...)
 	idem.Install(b.Router)

@@ -246,7 +246,7 @@ func write(ctx context.Context, effect string) error {
 func newRouter(t *testing.T, store idempotency.Store) (*message.Router, *gochannel.GoChannel) {
 	t.Helper()
 	router := newPlainRouter(t)
-	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(t, err)
 	idem.Install(router)
 	return router, newBlockingBroker()

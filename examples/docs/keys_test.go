@@ -124,7 +124,7 @@ func (c payloadConsumer) start(t *testing.T, store idempotency.Store) (deliver f
 	if c.inFingerprint != nil {
 		options = append(options, idempotency.WithFingerprint(c.inFingerprint))
 	}
-	idem, err := idempotency.New(store, options...)
+	idem, err := idempotency.New(store, append([]idempotency.Option{idempotency.WithSubscriberPrefix("")}, options...)...)
 	require.NoError(t, err)
 	handle := c.inMiddleware.before(idem.Middleware(c.inHandler.before(func(msg *message.Message) ([]*message.Message, error) {
 		return nil, write(msg.Context(), string(msg.Payload))

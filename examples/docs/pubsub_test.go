@@ -44,7 +44,7 @@ func TestOrderingKeysOfPubSubNeedParkingAndALongHold(t *testing.T) {
 			config.ConnConfig.DialFunc = network.DialContext
 			store, err := postgres.Open(t.Context(), pgtest.Open(t, config))
 			require.NoError(t, err)
-			idem, err := idempotency.New(store, idempotency.WithMaxHold(c.hold), idempotency.WithLogger(watermill.NopLogger{}))
+			idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithMaxHold(c.hold), idempotency.WithLogger(watermill.NopLogger{}))
 			require.NoError(t, err)
 			router := newPlainRouter(t)
 			idem.Install(router, "update-status")

@@ -230,7 +230,7 @@ func TestKafkaPositionIdentifiesRecords(t *testing.T) {
 
 	for _, want := range []idempotency.Outcome{idempotency.Processed, idempotency.Duplicate} {
 		outcomes := make(chan idempotency.Outcome, 2)
-		idem, err := idempotency.New(store, idempotency.WithKey(kafkaPosition),
+		idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithKey(kafkaPosition),
 			idempotency.WithObservers(func(_ context.Context, r idempotency.Result) { outcomes <- r.Outcome }))
 		require.NoError(t, err)
 		subscriber, err := newKafkaSubscriber(brokers, topic+want.String(), nil)

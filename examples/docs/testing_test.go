@@ -40,7 +40,7 @@ type parcels interface {
 
 // newParcelRouter stands for the wiring of the reader's service.
 func newParcelRouter(store idempotency.Store, subscriber message.Subscriber, repository parcels) (*message.Router, error) {
-	idem, err := idempotency.New(store)
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""))
 	if err != nil {
 		return nil, err
 	}

@@ -39,7 +39,7 @@ func TestSpanFilterDropsPollsAndKeepsHandlerQueries(t *testing.T) {
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	store, err := sqlstore.Open(t.Context(), db, sqlstore.PostgreSQL())
 	require.NoError(t, err)
-	idem, err := idempotency.New(store, idempotency.WithPause())
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithPause())
 	require.NoError(t, err)
 
 	router, broker := newPlainRouter(t), newBlockingBroker()

@@ -78,7 +78,7 @@ func TestTransactionMiddlewareOnTheStoreHoldsMessages(t *testing.T) {
 	pool, router, subscriber := newPool(t, labelTable), newPlainRouter(t), make(feedSubscriber, 1)
 	store, err := postgres.Open(t.Context(), pool)
 	require.NoError(t, err)
-	idem, err := idempotency.New(store, idempotency.WithMaxHold(time.Second), idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithMaxHold(time.Second), idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(t, err)
 	idem.Install(router)
 	router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {

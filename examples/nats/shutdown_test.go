@@ -19,7 +19,7 @@ func TestShutdownUnderTrafficLosesNoEvent(t *testing.T) {
 	subscriber, err := s.subscribe(s.topic, "shipping")
 	require.NoError(t, err)
 	redeliverSoon(t, s.js, s.topic)
-	idem, err := idempotency.New(s.Store)
+	idem, err := idempotency.New(s.Store, idempotency.WithSubscriberPrefix(""))
 	require.NoError(t, err)
 	poisonQueue, err := middleware.PoisonQueue(s.publisher, s.topic+".dead")
 	require.NoError(t, err)

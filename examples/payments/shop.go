@@ -115,7 +115,10 @@ func publishEvents(publisher message.Publisher) error {
 }
 
 func (s *shop) newRouter(store *sqlstore.Store, broker *gochannel.GoChannel) (*message.Router, error) {
-	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(store,
+		idempotency.WithSubscriberPrefix("payments."),
+		idempotency.WithLogger(watermill.NopLogger{}),
+	)
 	if err != nil {
 		return nil, err
 	}

@@ -58,7 +58,7 @@ func (db *database) routed(tb testing.TB, parks bool) func(ctx context.Context, 
 
 func install(tb testing.TB, router *message.Router, store idempotency.Store) {
 	tb.Helper()
-	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(tb, err)
 	idem.Install(router)
 }

@@ -95,6 +95,7 @@ func startProduction(b *testing.B, db *backend, handlers int) *labelService {
 
 	s := newLabelService(db, "idempotency_outbox")
 	idem, err := idempotency.New(db.store,
+		idempotency.WithSubscriberPrefix(""),
 		idempotency.WithObservers(metrics.New(db.store, retention).Observe),
 		idempotency.WithRetention(retention),
 		idempotency.WithPause())

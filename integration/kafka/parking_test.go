@@ -42,7 +42,7 @@ func TestParkingHoldsAnEventWhoseRecordItCannotRead(t *testing.T) {
 				msg.SetContext(context.WithValue(msg.Context(), test.contextKey, "order-1"))
 			})(s.Subscriber(t, s.Orders))
 			require.NoError(t, err)
-			idem, err := idempotency.New(s.Store, idempotency.WithLogger(log.Logger()))
+			idem, err := idempotency.New(s.Store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(log.Logger()))
 			require.NoError(t, err)
 			i := s.NewRouter(t)
 			idem.Install(i.Router)

@@ -192,7 +192,7 @@ func newService(t *testing.T) *service {
 	require.NoError(t, err)
 	_, err = s.pool.Exec(t.Context(), "create table "+s.topic+".effect ()")
 	require.NoError(t, err)
-	idem, err := idempotency.New(s.store, idempotency.WithHandlers(func(name string) bool { return name != "left-out" && name != "second" }))
+	idem, err := idempotency.New(s.store, idempotency.WithSubscriberPrefix(""), idempotency.WithHandlers(func(name string) bool { return name != "left-out" && name != "second" }))
 	require.NoError(t, err)
 	idem.Install(s.router)
 	return s

@@ -275,7 +275,7 @@ func (s *service) addMiddleware(t *testing.T) *service {
 	t.Helper()
 	second := newService(t)
 	slog.SetDefault(s.log.Slog())
-	killtest.Must(idempotency.New(second.store)).Install(s.router, "second")
+	killtest.Must(idempotency.New(second.store, idempotency.WithSubscriberPrefix(""))).Install(s.router, "second")
 	return second
 }
 

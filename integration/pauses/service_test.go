@@ -66,7 +66,7 @@ func (s service) Serve(ctx context.Context, random killtest.Random) error {
 	s.store.Operator = reportingOperator{s.store.Operator}
 	router := killtest.Must(message.NewRouter(message.RouterConfig{}, reporter("router").logger()))
 	router.AddMiddleware(reportDeliveries, killtest.Must(middleware.PoisonQueue(reporter("dead"), "dead")))
-	options := []idempotency.Option{idempotency.WithPause(), idempotency.WithLogger(library)}
+	options := []idempotency.Option{idempotency.WithSubscriberPrefix(""), idempotency.WithPause(), idempotency.WithLogger(library)}
 	subscriber, publisher := s.subscriber(s.topic(orders), adapter), s.publisher()
 	if s.HasParking {
 		subscriber = parking.Wrap(subscriber, parking.WithKey(keyOf), parking.WithBackoff(200*time.Millisecond, time.Second))

@@ -52,7 +52,7 @@ func TestWatermillSQL4(t *testing.T) {
 			}, watermill.NopLogger{})
 			require.NoError(t, err)
 			require.NoError(t, subscriber.SubscribeInitialize("orders"))
-			idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
+			idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 			require.NoError(t, err)
 			router, err := message.NewRouter(message.RouterConfig{CloseTimeout: await.Patience}, watermill.NopLogger{})
 			require.NoError(t, err)

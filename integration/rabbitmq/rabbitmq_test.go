@@ -107,7 +107,7 @@ func TestNoRequeueOnNackLosesNothingInAnOutage(t *testing.T) {
 			return next(msg)
 		}
 	})
-	idem, err := idempotency.New(s.Store, shoptest.Quiet, idempotency.WithMaxHold(time.Second))
+	idem, err := idempotency.New(s.Store, idempotency.WithSubscriberPrefix(""), shoptest.Quiet, idempotency.WithMaxHold(time.Second))
 	require.NoError(t, err)
 	idem.Install(i.Router)
 	i.AddHandler("create-label", s.Orders, s.Subscriber(t, s.Orders), s.Labels, s.Publisher(t), s.CreateLabel(shoptest.Plan{}))

@@ -147,7 +147,7 @@ func TestHandlersThatUseThePoolGoOn(t *testing.T) {
 func TestRefusedMessageWithoutADeadLetterQueue(t *testing.T) {
 	t.Parallel()
 	s := shoptest.Setup(t, rabbitmqtest.Classic)
-	idem, err := idempotency.New(s.Store, shoptest.Quiet)
+	idem, err := idempotency.New(s.Store, idempotency.WithSubscriberPrefix(""), shoptest.Quiet)
 	require.NoError(t, err)
 	i := s.NewRouter(t)
 	idem.Install(i.Router)

@@ -93,7 +93,7 @@ func (in *instance) covered() []string {
 }
 
 func (in *instance) options() []idempotency.Option {
-	options := []idempotency.Option{idempotency.WithLogger(in.logger), idempotency.WithObservers(in.observe), idempotency.WithRetries(in.number(retries, 3))}
+	options := []idempotency.Option{idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(in.logger), idempotency.WithObservers(in.observe), idempotency.WithRetries(in.number(retries, 3))}
 	if in.choosesHandlers() {
 		options = append(options, idempotency.WithHandlers(func(name string) bool { return slices.Contains(in.covered(), name) }))
 	}

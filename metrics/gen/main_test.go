@@ -165,7 +165,7 @@ func startService(t *testing.T, network *nettest.Network) *service {
 	logger := watermill.NopLogger{}
 	s.broker = gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, logger)
 	// The second observer is a mistake that's logged once, before the first scrape.
-	idem, err := idempotency.New(open(), s.observer, s.observer, idempotency.WithRetries(1), idempotency.WithLogger(logger))
+	idem, err := idempotency.New(open(), idempotency.WithSubscriberPrefix(""), s.observer, s.observer, idempotency.WithRetries(1), idempotency.WithLogger(logger))
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{}, logger)
 	require.NoError(t, err)
@@ -207,7 +207,7 @@ func (s *service) parkEvents(t *testing.T) {
 	require.NoError(t, parking.Migrate(t.Context(), store))
 	lot, err := parking.New(t.Context(), store, parking.WithLogger(logger), parking.WithKey(func(*message.Message) string { return "O-1" }))
 	require.NoError(t, err)
-	idem, err := idempotency.New(store, s.observer, idempotency.WithLogger(logger))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), s.observer, idempotency.WithLogger(logger))
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{}, logger)
 	require.NoError(t, err)

@@ -188,7 +188,7 @@ func TestParkedManyOnAService(t *testing.T) {
 	store, err := postgres.New(t.Context(), s.pool)
 	require.NoError(t, err)
 	require.NoError(t, parking.Migrate(t.Context(), store))
-	idem, err := idempotency.New(store, s.observer, idempotency.WithLogger(logger), idempotency.WithRetries(0))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), s.observer, idempotency.WithLogger(logger), idempotency.WithRetries(0))
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{}, logger)
 	require.NoError(t, err)

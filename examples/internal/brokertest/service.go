@@ -64,7 +64,7 @@ func (s *Service) Start(publisher message.Publisher, deadLetters string) {
 	poisonQueue, err := middleware.PoisonQueue(publisher, deadLetters)
 	require.NoError(s.t, err)
 	s.router.AddMiddleware(poisonQueue)
-	idem, err := idempotency.New(s.Store, idempotency.WithRetries(0))
+	idem, err := idempotency.New(s.Store, idempotency.WithSubscriberPrefix(""), idempotency.WithRetries(0))
 	require.NoError(s.t, err)
 	idem.Install(s.router)
 	stopped := make(chan error, 1)

@@ -95,7 +95,7 @@ func (s *service) start(t *testing.T) *service {
 		}
 		router.AddHandler(name(i), name(i), sub, "labels", s.broker, handle)
 
-		idem, err := idempotency.New(s.store, s.option, idempotency.WithLogger(s.log.Brief()))
+		idem, err := idempotency.New(s.store, idempotency.WithSubscriberPrefix(""), s.option, idempotency.WithLogger(s.log.Brief()))
 		require.NoError(t, err)
 		idem.Install(router, name(i))
 	}

@@ -49,7 +49,7 @@ type Repository func(ctx context.Context, db *sql.DB) error
 
 // Subscribe returns a function that runs the repository for an event. The subscriber is new and has no retries.
 func (s Subject) Subscribe(t require.TestingT, r Repository, opts ...idempotency.Option) func(eventID string) error {
-	defaults := []idempotency.Option{idempotency.WithSubscriberID(rand.Text()), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{})}
+	defaults := []idempotency.Option{idempotency.WithSubscriberPrefix(""), idempotency.WithSubscriberID(rand.Text()), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{})}
 	idem, err := idempotency.New(s.Store, append(defaults, opts...)...)
 	require.NoError(t, err)
 	handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) { return nil, r(msg.Context(), s.DB()) })

@@ -71,7 +71,7 @@ func (s *service) withParking() message.Subscriber {
 // start runs handle until the test ends. Its first OnFinalFailure callback marks the order as failed.
 func (s *service) start(t *testing.T, subscriber message.Subscriber, handle message.NoPublishHandlerFunc) {
 	t.Helper()
-	idem, err := idempotency.New(s.store, idempotency.WithRetries(0), idempotency.WithLogger(s.log.Logger()))
+	idem, err := idempotency.New(s.store, idempotency.WithSubscriberPrefix(""), idempotency.WithRetries(0), idempotency.WithLogger(s.log.Logger()))
 	require.NoError(t, err)
 	poisonQueue, err := middleware.PoisonQueue(s.broker, "dead letter")
 	require.NoError(t, err)

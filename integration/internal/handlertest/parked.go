@@ -40,7 +40,7 @@ func (d Database) Router(s *idempotencytest.Service, statements ...string) (*mes
 	}
 	store, err := sqlstore.Open(s.Context(), db, d.Dialect, sqlstore.WithIsolation(cmp.Or(d.level, sql.LevelReadCommitted)))
 	require.NoError(s, err)
-	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}), idempotency.WithRetries(d.retries))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}), idempotency.WithRetries(d.retries))
 	require.NoError(s, err)
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 	require.NoError(s, err)

@@ -91,6 +91,6 @@ func Report(word, text string) { fmt.Fprintln(os.Stdout, word, text) }
 func NewRouter(store idempotency.Store, options ...idempotency.Option) *message.Router {
 	options = append([]idempotency.Option{idempotency.WithLogger(watermill.NopLogger{})}, options...)
 	router := Must(message.NewRouter(message.RouterConfig{}, watermill.NopLogger{}))
-	Must(idempotency.New(store, options...)).Install(router)
+	Must(idempotency.New(store, append([]idempotency.Option{idempotency.WithSubscriberPrefix("")}, options...)...)).Install(router)
 	return router
 }

@@ -68,6 +68,7 @@ func open(t *testing.T, d dbtest.Driver) database {
 // middleware belongs to a new subscriber without retries, unless opts say otherwise.
 func (db database) middleware(t *testing.T, opts ...idempotency.Option) *idempotency.Middleware {
 	defaults := []idempotency.Option{
+		idempotency.WithSubscriberPrefix(""),
 		idempotency.WithSubscriberID(rand.Text()), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}),
 	}
 	idem, err := idempotency.New(db.store, append(defaults, opts...)...)

@@ -99,7 +99,7 @@ func startWithParking(t *testing.T, store idempotency.Store, handlers ...cqrs.Ev
 	options := []parking.Option{
 		parking.WithBackoff(300*time.Millisecond, time.Second), parking.WithKey(func(msg *message.Message) string { return msg.Metadata["key"] }),
 	}
-	idem, err := idempotency.New(store, idempotency.WithRetries(0))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithRetries(0))
 	require.NoError(t, err)
 	router := message.NewDefaultRouter(nil)
 	idem.Install(router)

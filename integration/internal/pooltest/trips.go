@@ -70,7 +70,7 @@ func CountTrips(t *testing.T, store idempotency.Store, ways Ways, count func(fun
 	require.NoError(t, parking.Migrate(t.Context(), store))
 	lot, err := parking.New(t.Context(), store, parking.WithLogger(logger), parking.WithKey(func(msg *message.Message) string { return msg.UUID }))
 	require.NoError(t, err)
-	idem, err := idempotency.New(store, idempotency.WithLogger(logger))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(logger))
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{}, logger)
 	require.NoError(t, err)

@@ -88,7 +88,7 @@ func newService(t *testing.T, d dbtest.Driver) *service {
 }
 
 func (s *service) start(opts ...idempotency.Option) {
-	idem, err := idempotency.New(s.Store, append(opts, idempotency.WithLogger(watermill.NopLogger{}))...)
+	idem, err := idempotency.New(s.Store, append([]idempotency.Option{idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{})}, opts...)...)
 	require.NoError(s.t, err)
 	router, err := message.NewRouter(message.RouterConfig{}, nil)
 	require.NoError(s.t, err)

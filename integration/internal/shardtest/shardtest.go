@@ -132,7 +132,7 @@ func testLeftoversOfShards(t *testing.T, s Shop) {
 	labels, err := broker.Subscribe(ctx, "labels")
 	require.NoError(t, err)
 	router := message.NewDefaultRouter(nil)
-	idem, err := idempotency.New(s.Store)
+	idem, err := idempotency.New(s.Store, idempotency.WithSubscriberPrefix(""))
 	require.NoError(t, err)
 	idem.Install(router)
 	router.AddHandler("shipping", "orders", broker, "labels", broker, func(*message.Message) ([]*message.Message, error) { return nil, nil })

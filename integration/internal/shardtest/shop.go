@@ -43,7 +43,7 @@ func OpenShop(t *testing.T, db *sql.DB, customerType string) Shop {
 func (s Shop) Deliver(t *testing.T, eventID, customer string, handler message.HandlerFunc, opts ...idempotency.Option) ([]*message.Message, error) {
 	t.Helper()
 	opts = append(opts, idempotency.WithSubscriberID("shipping"), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}))
-	idem, err := idempotency.New(s.Store, opts...)
+	idem, err := idempotency.New(s.Store, append([]idempotency.Option{idempotency.WithSubscriberPrefix("")}, opts...)...)
 	require.NoError(t, err)
 	msg := message.NewMessage(eventID, nil)
 	msg.Metadata.Set("customer_id", customer)

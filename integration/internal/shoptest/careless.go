@@ -122,7 +122,7 @@ func (c *careless) serve(t *testing.T, usesClose bool, until func(begun <-chan s
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	router, subscriber := c.NewRouter(t).Router, c.Subscriber(t, c.Orders)
-	idem, err := idempotency.New(c.Store, Quiet)
+	idem, err := idempotency.New(c.Store, idempotency.WithSubscriberPrefix(""), Quiet)
 	require.NoError(t, err)
 	// Without the middleware, this publisher passes each message on at once.
 	publisher, err := outbox.OpenPublisher(ctx, c.db, &c.messages, outbox.WithLogger(watermill.NopLogger{}))

@@ -48,7 +48,7 @@ func testBrokenEvent(t *testing.T, s *Shop) {
 	entered, count := make(chan struct{}), Counter()
 	start := func(handle func(ctx context.Context, eventID string) error) *Instance {
 		return Launch(t, func() *Instance {
-			idem, err := idempotency.New(s.Store, idempotency.WithRetries(0), Quiet)
+			idem, err := idempotency.New(s.Store, idempotency.WithSubscriberPrefix(""), idempotency.WithRetries(0), Quiet)
 			require.NoError(t, err)
 			i := s.NewRouter(t)
 			idem.Install(i.Router)

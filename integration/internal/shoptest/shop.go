@@ -185,7 +185,7 @@ func (s *Shop) NewRouter(t *testing.T) *Instance {
 // NewInstance returns a router with the middleware of a usual service.
 func (s *Shop) NewInstance(t *testing.T, store idempotency.Store, options ...idempotency.Option) *Instance {
 	t.Helper()
-	idem, err := idempotency.New(store, append(options, Quiet)...)
+	idem, err := idempotency.New(store, slices.Concat([]idempotency.Option{idempotency.WithSubscriberPrefix("")}, options, []idempotency.Option{Quiet})...)
 	require.NoError(t, err)
 	poison, err := middleware.PoisonQueue(deadLetters(s.DeadLetterFile), "dead")
 	require.NoError(t, err)

@@ -17,7 +17,7 @@ import (
 func Requeuer(t *testing.T, s *Shop) {
 	t.Helper()
 	dead := s.Orders + "_dead"
-	idem, err := idempotency.New(s.Store, idempotency.WithRetries(0), Quiet)
+	idem, err := idempotency.New(s.Store, idempotency.WithSubscriberPrefix(""), idempotency.WithRetries(0), Quiet)
 	require.NoError(t, err)
 	s.Create(t, dead)
 	tries := Counter()

@@ -42,7 +42,7 @@ func runShop(ctx context.Context, r *rig, pool *pgxpool.Pool, router *message.Ro
 	switch r.Form {
 	case bare:
 		store := killtest.Must(postgres.Open(ctx, pool))
-		killtest.Must(idempotency.New(store)).Install(router)
+		killtest.Must(idempotency.New(store, idempotency.WithSubscriberPrefix(""))).Install(router)
 		s.db = store.DB()
 	case guided:
 		store := killtest.Must(postgres.Open(ctx, pool))

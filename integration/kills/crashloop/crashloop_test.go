@@ -200,7 +200,7 @@ func (s scenario) serve(schema string) error {
 	if err != nil {
 		return err
 	}
-	idem, err := idempotency.New(store, idempotency.WithRetries(0))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithRetries(0))
 	if err != nil {
 		return err
 	}

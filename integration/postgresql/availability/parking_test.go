@@ -26,7 +26,7 @@ func useParking(t *testing.T, store idempotency.Store) {
 	require.NoError(t, err)
 	table, err := parking.TableOf(store)
 	require.NoError(t, err)
-	idem, err := idempotency.New(store, idempotency.WithLogger(quiet))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(quiet))
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{CloseTimeout: await.Patience}, quiet)
 	require.NoError(t, err)

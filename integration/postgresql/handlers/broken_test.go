@@ -298,7 +298,7 @@ var broken = []struct {
 		[]string{"after a simulated failure", "add PoisonQueue before the idempotency middleware"},
 		func(s *idempotencytest.Service) *message.Router {
 			_, store := open(s)
-			idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
+			idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 			require.NoError(s, err)
 			poison, err := middleware.PoisonQueue(s.Broker, "dead")
 			require.NoError(s, err)

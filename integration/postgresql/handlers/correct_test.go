@@ -130,7 +130,7 @@ var correct = []struct {
 	{"nil when the service shuts down", plain(stopAtShutdown)},
 	{"nil when the service shuts down, with a Timeout inside the middleware", func(s *idempotencytest.Service) *message.Router {
 		_, store := open(s)
-		idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
+		idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 		require.NoError(s, err)
 		router := message.NewDefaultRouter(nil)
 		router.AddMiddleware(idem.Middleware, middleware.Timeout(time.Hour))
@@ -171,7 +171,7 @@ func stopAtShutdown(ctx context.Context, tx pgx.Tx, msg *message.Message) error 
 }
 
 func newRouter(s *idempotencytest.Service, store idempotency.Store) *message.Router {
-	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(s, err)
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 	require.NoError(s, err)

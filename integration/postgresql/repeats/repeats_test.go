@@ -109,7 +109,7 @@ func TestProtobufReportsMistakes(t *testing.T) {
 		"<nil> is not a protobuf":        {nil},
 		"two event types are both named": {&structpb.Struct{}, &structpb.Struct{}},
 	} {
-		_, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithProtobuf(marshaler, deterministic, events...))
+		_, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithSubscriberPrefix(""), idempotency.WithProtobuf(marshaler, deterministic, events...))
 		require.ErrorContains(t, err, want)
 	}
 }

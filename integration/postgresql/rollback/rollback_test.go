@@ -341,7 +341,7 @@ func TestUnknownSubscriberIDIsLogged(t *testing.T) {
 	eachClient(t, func(t *testing.T, s *service) {
 		t.Helper()
 		log := &logtest.Log{}
-		idem, err := idempotency.New(s.store, idempotency.WithLogger(log.Logger()))
+		idem, err := idempotency.New(s.store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(log.Logger()))
 		require.NoError(t, err)
 		router := message.NewDefaultRouter(watermill.NopLogger{})
 		idem.Install(router)

@@ -66,7 +66,7 @@ func TestService(t *testing.T) {
 	const events = 10
 	b, channel := setup(t, newFile(t), 8), gochannel.NewGoChannel(gochannel.Config{Persistent: true}, nil)
 	labels := sqlx.NewDb(b.DB(), "sqlite")
-	idem, err := idempotency.New(b.Store, idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(b.Store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{CloseTimeout: await.Patience}, watermill.NopLogger{})
 	require.NoError(t, err)

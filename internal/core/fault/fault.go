@@ -5,7 +5,6 @@ package fault
 import (
 	"errors"
 	"fmt"
-	"runtime/debug"
 )
 
 // Kind says what caused an error, which determines how the event is retried.
@@ -83,14 +82,3 @@ var ErrCorrected = errors.New("the parked event was corrected or removed after t
 // ErrUnsettled is returned by a store's Rollback if the handler may have committed the claim, and
 // the database failed before the store could check or delete it. Another Rollback tries again.
 var ErrUnsettled = errors.New("can't verify that the failed attempt's claim was rolled back or deleted")
-
-// Guard calls fn, and turns a panic into an error that includes the stack trace.
-func Guard(fn func() error) (err error) {
-	defer func() {
-		if r := recover(); r != nil {
-			err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())
-		}
-	}()
-
-	return fn()
-}

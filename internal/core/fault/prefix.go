@@ -20,7 +20,7 @@ func WithoutPrefix(err error) error {
 		return nil
 	}
 
-	// Unlike err.Error, package fmt copes with a nil pointer that a handler has returned as an error.
+	// Unlike err.Error, package fmt copes with a nil pointer that was returned as an error.
 	text := fmt.Sprint(err)
 	trimmed := TrimPrefixes(text)
 	if trimmed == text {

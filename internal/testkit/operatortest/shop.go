@@ -38,7 +38,7 @@ func NewShop(t *testing.T, site *Site, options ...idempotency.Option) *Shop {
 	lot, err := parking.New(t.Context(), s.site.Store, parking.WithLogger(watermill.NopLogger{}), parking.WithBackoff(100*time.Millisecond, time.Second),
 		parking.WithKey(func(msg *message.Message) string { return msg.Metadata.Get("order") }))
 	require.NoError(t, err)
-	idem, err := idempotency.New(s.site.Store, append([]idempotency.Option{idempotency.WithLogger(watermill.NopLogger{})}, options...)...)
+	idem, err := idempotency.New(s.site.Store, append([]idempotency.Option{idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{})}, options...)...)
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{}, nil)
 	require.NoError(t, err)

@@ -28,7 +28,7 @@ func main() {
 	ctx := context.Background()
 	router := must(message.NewRouter(message.RouterConfig{}, nil))
 	store, handler := open(ctx, os.Args[1], router)
-	must(idempotency.New(store)).Install(router)
+	must(idempotency.New(store, idempotency.WithSubscriberPrefix(""))).Install(router)
 	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, nil)
 	router.AddConsumerHandler("create-label", "orders", broker, handler)
 	go func() { check(router.Run(ctx)) }()
