@@ -125,16 +125,16 @@ func (j joinedTx) LargeObjects() pgx.LargeObjects {
 }
 
 // run calls execute through [handlertx.EventTx.Run], with text describing what execute does. It
-// reports neither arguments nor empty results, since those matter only on MySQL.
+// doesn't report the arguments, since those matter only on MySQL and SQLite.
 func (j joinedTx) run(ctx context.Context, text string, execute func() error) error {
 	// Package handlertx doesn't import pgx, but has to recognize a deferred Rollback after Commit
 	// as harmless. So ErrTxClosed is translated to its database/sql equivalent and back.
-	err := j.eventTx.Run(ctx, j.source, text, nil, func() (bool, error) {
+	err := j.eventTx.Run(ctx, j.source, text, nil, func() error {
 		err := execute()
 		if errors.Is(err, pgx.ErrTxClosed) {
-			return false, sql.ErrTxDone
+			return sql.ErrTxDone
 		}
-		return false, err
+		return err
 	})
 	if errors.Is(err, sql.ErrTxDone) {
 		return pgx.ErrTxClosed

@@ -95,8 +95,8 @@ func (c *conn) Raw(use func(driverConn any) error) error {
 	if c.eventTx == nil {
 		return c.rawOnPool(use)
 	}
-	return c.eventTx.Run(c.connectCtx, c.source, sqltext.Unknown, nil, func() (bool, error) {
-		return false, c.eventTx.conn.Raw(use)
+	return c.eventTx.Run(c.connectCtx, c.source, sqltext.Unknown, nil, func() error {
+		return c.eventTx.conn.Raw(use)
 	})
 }
 
@@ -163,7 +163,7 @@ func (c *conn) run(ctx context.Context, text string, args []any, execute execute
 }
 
 func (c *conn) runInEvent(ctx context.Context, text string, args []any, execute executeFunc) error {
-	return c.eventTx.Run(ctx, c.source, text, args, func() (bool, error) {
+	return c.eventTx.Run(ctx, c.source, text, args, func() error {
 		return execute(c.eventTx.conn.Conn)
 	})
 }

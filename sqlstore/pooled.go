@@ -22,12 +22,10 @@ func (c *conn) runOnPool(ctx context.Context, text string, execute executeFunc) 
 	}
 
 	if c.poolTx != nil {
-		_, err := execute(c.poolTx)
-		return err
+		return execute(c.poolTx)
 	}
 	return c.withPoolConn(ctx, func(poolConn *sql.Conn) error {
-		_, err := execute(poolConn)
-		return err
+		return execute(poolConn)
 	})
 }
 

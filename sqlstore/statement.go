@@ -16,9 +16,8 @@ type executor interface {
 	PrepareContext(ctx context.Context, text string) (*sql.Stmt, error)
 }
 
-// executeFunc runs a statement on target, and reports whether it found or changed no rows.
-// Only an event's transaction uses isEmpty, to detect stale reads on MySQL.
-type executeFunc func(target executor) (isEmpty bool, err error)
+// executeFunc runs a statement on target.
+type executeFunc func(target executor) error
 
 // statement is the proxy driver's [driver.Stmt]. Nothing is prepared until it's executed, because
 // only the context of that call shows which real connection to use.
@@ -54,12 +53,9 @@ func (s *statement) ExecContext(ctx context.Context, values []driver.NamedValue)
 	args := toArgs(values)
 
 	var result sql.Result
-	err := s.conn.run(ctx, s.text, args, func(target executor) (isEmpty bool, err error) {
+	err := s.conn.run(ctx, s.text, args, func(target executor) (err error) {
 		result, err = s.execOn(ctx, target, args)
-		if err != nil {
-			return false, err
-		}
-		return affectedNoRows(result), nil
+		return err
 	})
 	return result, err
 }
@@ -82,9 +78,9 @@ func (s *statement) QueryContext(ctx context.Context, values []driver.NamedValue
 
 func (s *statement) queryStreamed(ctx context.Context, args []any) (driver.Rows, error) {
 	var rows *streamedRows
-	err := s.conn.runOnPool(ctx, s.text, func(target executor) (isEmpty bool, err error) {
+	err := s.conn.runOnPool(ctx, s.text, func(target executor) (err error) {
 		rows, err = s.queryOn(ctx, target, args)
-		return false, err
+		return err
 	})
 	if err != nil {
 		return nil, err
@@ -97,15 +93,15 @@ func (s *statement) queryBuffered(ctx context.Context, args []any) (driver.Rows,
 		rows   *bufferedRows
 		source *sql.Conn
 	)
-	err := s.conn.runInEvent(ctx, s.text, args, func(target executor) (isEmpty bool, err error) {
+	err := s.conn.runInEvent(ctx, s.text, args, func(target executor) error {
 		streamed, err := s.queryOn(ctx, target, args)
 		if err != nil {
-			return false, err
+			return err
 		}
 
 		rows = bufferRows(streamed)
 		source = s.conn.eventTx.conn.Conn
-		return len(rows.remaining) == 0, rows.err
+		return rows.err
 	})
 
 	// If reading failed partway, the handler gets the error where it would on a pool: from the
@@ -206,12 +202,6 @@ func toArgs(values []driver.NamedValue) []any {
 		}
 	}
 	return args
-}
-
-// affectedNoRows reports whether a statement is known to have changed nothing.
-func affectedNoRows(result sql.Result) bool {
-	affected, err := result.RowsAffected()
-	return err == nil && affected == 0
 }
 
 // preparedSet holds the prepared statements that a handler hasn't closed yet. While the handler is

@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -24,8 +23,6 @@ import (
 func BenchmarkMySQLLevels(b *testing.B) {
 	const conns, events = 16, 480
 	const tables = "create table customer as select 1 as id; create table orders (id integer primary key)"
-	// The log line of the guess would break the line of results.
-	logtest.Default()
 	var report []func()
 	placing := func(name string, opts ...sqlstore.Option) contender {
 		_, store := setupMySQL(b, conns, 0, tables, opts...)
@@ -46,8 +43,7 @@ func BenchmarkMySQLLevels(b *testing.B) {
 	}
 	compare(b, events,
 		placing("named", sqlstore.WithIsolation(sql.LevelReadCommitted)),
-		placing("serializable", sqlstore.WithIsolation(sql.LevelSerializable)),
-		placing("guessed"))
+		placing("serializable", sqlstore.WithIsolation(sql.LevelSerializable)))
 	for _, add := range report {
 		add()
 	}

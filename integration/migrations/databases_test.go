@@ -17,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -106,7 +107,7 @@ func (d database) outboxOptions(name string) []outbox.Option {
 // open lets the library create the tables itself.
 func (d database) open(t *testing.T) database {
 	t.Helper()
-	_, err := sqlstore.Open(t.Context(), d.DB, d.dialect, sqlstore.RequireLatest())
+	_, err := sqltest.OpenStore(t.Context(), d.DB, d.dialect, sqlstore.RequireLatest())
 	require.NoError(t, err)
 	for _, name := range d.outboxes {
 		require.NoError(t, outbox.Migrate(t.Context(), d.DB, d.outboxOptions(name)...))
@@ -129,7 +130,7 @@ func (d database) writeMigrations(t *testing.T, dir string, opts ...sqlstore.Opt
 // tables checks that a service starts without migrating, and describes the library's tables.
 func (d database) tables(t *testing.T) (lines []string) {
 	t.Helper()
-	_, err := sqlstore.New(t.Context(), d.DB, d.dialect)
+	_, err := sqltest.NewStore(t.Context(), d.DB, d.dialect)
 	require.NoError(t, err)
 	for _, name := range d.outboxes {
 		_, err := outbox.New(t.Context(), d.DB, d.outboxOptions(name)...)

@@ -215,7 +215,9 @@ func createMySQL(t *testing.T) string {
 		require.NoError(t, err)
 		require.NoError(t, admin.Close())
 	})
-	return address[:strings.LastIndex(address, "/")+1] + name
+
+	// The programs also have to build with releases that have no WithIsolation.
+	return address[:strings.LastIndex(address, "/")+1] + name + "?" + dbtest.ReadCommittedOption(t)
 }
 
 func createSQLite(t *testing.T) string {

@@ -20,6 +20,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -71,7 +72,7 @@ func open(t *testing.T, d dbtest.Driver) *database {
 	})
 
 	var err error
-	db.Store, err = sqlstore.Open(t.Context(), db.pool, d.Dialect, sqlstore.WithLogger(watermill.NopLogger{}))
+	db.Store, err = sqltest.OpenStore(t.Context(), db.pool, d.Dialect, sqlstore.WithLogger(watermill.NopLogger{}))
 	require.NoError(t, err)
 	return db
 }

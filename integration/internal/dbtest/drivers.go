@@ -104,6 +104,35 @@ func (d Driver) OpenSmall(t *testing.T, size int) Subject {
 	return s
 }
 
+// OpenWithoutLevel is like [Driver.OpenSmall], but the store has no WithIsolation. On MySQL, the pool
+// therefore uses Read Committed.
+func (d Driver) OpenWithoutLevel(t *testing.T, size int) Subject {
+	t.Helper()
+	if d.Dialect != sqlstore.MySQL() {
+		return d.OpenSmall(t, size)
+	}
+
+	d.options = strings.TrimPrefix(d.options+"&"+ReadCommittedOption(t), "&")
+	s := d.OpenSmall(t, size)
+	store, err := sqlstore.New(t.Context(), s.Pool, d.Dialect)
+	require.NoError(t, err)
+	s.Store = store
+	t.Cleanup(func() { require.NoError(t, store.DB().Close()) })
+	return s
+}
+
+// ReadCommittedOption returns the parameter that puts a MySQL connection string at Read Committed.
+// Its name depends on the server's version.
+func ReadCommittedOption(t *testing.T) string {
+	t.Helper()
+	const query = "show variables where variable_name in ('transaction_isolation', 'tx_isolation')"
+
+	var name, level string
+	db := OpenDB(t, "mysql", servers.Address(t, servers.MySQL), 1)
+	require.NoError(t, db.QueryRowContext(t.Context(), query).Scan(&name, &level))
+	return name + "=%27READ-COMMITTED%27"
+}
+
 // Simulate runs a test on a simulated clock, which stands still while the database works. The database's own clock is real.
 func (d Driver) Simulate(t *testing.T, test func(t *testing.T)) {
 	t.Helper()

@@ -15,6 +15,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -47,7 +48,7 @@ func OnSQL(driver, options string, dialect sqlstore.Dialect) func(s *idempotency
 		db, err := sql.Open(cmp.Or(s.Driver, driver), s.DSN+options)
 		require.NoError(s, err)
 		s.Cleanup(func() { _ = db.Close() })
-		store, err := sqlstore.Open(s.Context(), db, dialect)
+		store, err := sqltest.OpenStore(s.Context(), db, dialect)
 		require.NoError(s, err)
 		return App{Service: s, Store: store, DB: execOn(store.DB()), Pool: execOn(db), SQL: db}
 	}

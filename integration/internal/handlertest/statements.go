@@ -15,7 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-// StatementsOfTheLibraryHideNoScenario has a handler that runs again as Serializable and writes to a named outbox. The first start of
+// StatementsOfTheLibraryHideNoScenario has a handler that needs Serializable and writes to a named outbox. The first start of
 // the service creates the tables, and each further start executes one of the changes.
 func StatementsOfTheLibraryHideNoScenario(t *testing.T, server, driver string, dialect sqlstore.Dialect, changes ...string) {
 	t.Helper()
@@ -37,7 +37,11 @@ func StatementsOfTheLibraryHideNoScenario(t *testing.T, server, driver string, d
 			}
 			setup = setup[1:]
 		}
-		store, err := sqlstore.New(s.Context(), db, dialect)
+		var opts []sqlstore.Option
+		if dialect == sqlstore.MySQL() {
+			opts = append(opts, sqlstore.WithIsolation(sql.LevelSerializable))
+		}
+		store, err := sqlstore.New(s.Context(), db, dialect, opts...)
 		require.NoError(s, err)
 		box, err := outbox.New(s.Context(), db, outbox.WithName("stock"))
 		require.NoError(s, err)

@@ -16,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -56,7 +57,7 @@ func Run(t *testing.T, d dbtest.Driver) {
 // Open updates a set with [sqlstore.Open].
 func Open(t *testing.T, set *migrations.Set, db *sql.DB, d sqlstore.Dialect, opts ...sqlstore.Option) {
 	open := func(more ...sqlstore.Option) error {
-		return dbtest.ErrorOf(sqlstore.Open(t.Context(), db, d, append(more, opts...)...))
+		return dbtest.ErrorOf(sqltest.OpenStore(t.Context(), db, d, append(more, opts...)...))
 	}
 	update(t, set, db, set.Table, func() error { return open() }, func() error { return open(sqlstore.RequireLatest()) })
 }
@@ -94,7 +95,7 @@ func testDelayed(t *testing.T, db *sql.DB, d sqlstore.Dialect) {
 func testParkingMigrate(t *testing.T, db *sql.DB, d sqlstore.Dialect) {
 	require.NoError(t, sqlstore.Migrate(t.Context(), db, d))
 	migrate := func(opts ...sqlstore.Option) func() error {
-		store, err := sqlstore.New(t.Context(), db, d, opts...)
+		store, err := sqltest.NewStore(t.Context(), db, d, opts...)
 		require.NoError(t, err)
 		return func() error { return parking.Migrate(t.Context(), store) }
 	}
@@ -107,7 +108,7 @@ func testParkingMigrate(t *testing.T, db *sql.DB, d sqlstore.Dialect) {
 }
 
 func testNewDatabase(t *testing.T, db *sql.DB, d sqlstore.Dialect) {
-	open := func() error { return dbtest.ErrorOf(sqlstore.Open(t.Context(), db, d, sqlstore.RequireLatest())) }
+	open := func() error { return dbtest.ErrorOf(sqltest.OpenStore(t.Context(), db, d, sqlstore.RequireLatest())) }
 
 	require.NoError(t, withSteps(&migrations.Parking, open, addFirst))
 

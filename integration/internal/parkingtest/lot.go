@@ -19,8 +19,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/parking"
-	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 // Two instances with two CQRS handlers each share a pool that is smaller than their retries.
@@ -72,7 +72,7 @@ func testIDThatTheDatabaseCannotStoreIsSetAside(t *testing.T, d dbtest.Driver) {
 	address, err := url.Parse(pgtest.URL(t))
 	require.NoError(t, err)
 	address.Path = pgtest.Database(t, "encoding latin1 locale 'C' template template0")
-	store, err := sqlstore.Open(t.Context(), dbtest.OpenDB(t, d.SQLName, address.String(), 3), d.Dialect)
+	store, err := sqltest.OpenStore(t.Context(), dbtest.OpenDB(t, d.SQLName, address.String(), 3), d.Dialect)
 	require.NoError(t, err)
 	type Signup struct{}
 	var handled atomic.Int64

@@ -46,6 +46,10 @@ func Compare(t *testing.T, s dbtest.Subject, opts ...sqlstore.Option) {
 	for _, level := range levels[1:] {
 		stores[level] = s.With(t, append(opts, sqlstore.WithIsolation(level))...)
 	}
+	if s.Dialect == sqlstore.MySQL() {
+		// MySQL needs a named level, and this one lets a program ask for any other.
+		stores[sql.LevelDefault] = stores[sql.LevelSerializable]
+	}
 	rapid.Check(t, func(r *rapid.T) {
 		g := generator{Subject: s, isolation: drawIsolation(r), isForHandler: rapid.Bool().Draw(r, "for a handler"), savepoints: new(int)}
 		s.Backend = stores[g.named]

@@ -11,9 +11,9 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/outbox"
-	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 const position = "topic orders, partition 3, offset 17"
@@ -107,7 +107,7 @@ func recordWithoutItsGrant(t *testing.T, d dbtest.Driver) {
 	for name := range strings.FieldsSeq(names) {
 		s.Exec(t, "grant select, insert, update, delete on idempotency_"+name+" to {schema}")
 	}
-	store, err := sqlstore.Open(t.Context(), dbtest.OpenDB(t, d.SQLName, source, 2), d.Dialect)
+	store, err := sqltest.OpenStore(t.Context(), dbtest.OpenDB(t, d.SQLName, source, 2), d.Dialect)
 	require.NoError(t, err)
 	s.view = operator.WithLogger(store, s.log.Logger())
 

@@ -20,6 +20,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -224,7 +225,7 @@ func testOperatorsOfShards(t *testing.T, s Shop) {
 
 func testShardKeyMistakes(t *testing.T, s Shop) {
 	t.Helper()
-	_, noOption := sqlstore.New(t.Context(), s.Pool, sqlstore.MySQL())
+	_, noOption := sqltest.NewStore(t.Context(), s.Pool, sqlstore.MySQL())
 	_, _, noSuffix := s.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "E-7"}})
 	_, noParking := parking.New(t.Context(), s.Store, parking.WithKey(func(*message.Message) string { return "" }))
 
@@ -232,6 +233,6 @@ func testShardKeyMistakes(t *testing.T, s Shop) {
 	require.ErrorIs(t, noSuffix, idempotency.ErrSetup)
 	require.ErrorContains(t, noParking, "parking doesn't work with WithShardKey")
 	require.ErrorIs(t, parking.Migrate(t.Context(), s.Store), errors.ErrUnsupported)
-	_, err := sqlstore.Open(t.Context(), s.Pool, sqlstore.MySQL(), ByCustomer, sqlstore.RequireLatest())
+	_, err := sqltest.OpenStore(t.Context(), s.Pool, sqlstore.MySQL(), ByCustomer, sqlstore.RequireLatest())
 	require.NoError(t, err, "Open leaves out the tables of parking")
 }

@@ -31,7 +31,7 @@ type Shop struct{ sqltest.Backend }
 func OpenShop(t *testing.T, db *sql.DB, customerType string) Shop {
 	t.Helper()
 	require.NoError(t, sqlstore.Migrate(t.Context(), db, sqlstore.MySQL(), ByCustomer))
-	store, err := sqlstore.New(t.Context(), db, sqlstore.MySQL(), ByCustomer)
+	store, err := sqltest.NewStore(t.Context(), db, sqlstore.MySQL(), ByCustomer)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.DB().Close()) })
 	s := Shop{sqltest.Backend{Store: store, Pool: db, Dialect: sqlstore.MySQL()}}

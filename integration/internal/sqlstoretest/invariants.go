@@ -5,19 +5,15 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"testing"
 
-	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
-	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 // script runs statements until one fails.
@@ -174,98 +170,15 @@ func upsert(clause string) func(s *script, meet func()) {
 	}
 }
 
-// KeepInvariants needs a database on which handlers run at once, which SQLite is not.
-func KeepInvariants(t *testing.T, s dbtest.Subject) {
-	t.Helper()
+// testInvariants names no level. On MySQL, that takes a pool at Read Committed, which has no gap locks.
+func testInvariants(t *testing.T, d dbtest.Driver) {
+	s := d.OpenWithoutLevel(t, 16)
 	createConcert(t, s)
 	for _, i := range invariants {
-		if s.Is(i.drivers) {
+		if s.Is(i.drivers) && i.name != "GapLock" {
 			t.Run(i.name, func(t *testing.T) { requireSold(t, s, i.tickets, i.buy) })
 		}
 	}
-}
-
-// testMySQLFunctionThatCounts runs statements that read tickets from the snapshot, although their texts do not show that.
-func testMySQLFunctionThatCounts(t *testing.T, d dbtest.Driver) {
-	const function = "create function {db}.sold() returns integer reads sql data return (select count(*) from {own}.ticket)"
-	for name, c := range map[string]struct{ create, count string }{
-		"OwnDatabase":   {strings.ReplaceAll(function, "{db}", "{own}"), "select sold() from concert for update"},
-		"OtherDatabase": {function, "select `{db}`.sold()"},
-		"Relay":         {function + "; create function sold_elsewhere() returns integer reads sql data return {db}.sold()", "select sold_elsewhere()"},
-		"OtherView":     {"create view {db}.sales as select (select count(*) from {own}.ticket) as n from {own}.concert", "select n from {db}.sales for update"},
-		"View":          {"create view Sales as select (select count(*) from ticket) as n from concert", "select n from Sales for update"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := d.Open(t)
-			names := strings.NewReplacer("{own}", s.Schema, "{db}", dbtest.MySQLConfig(t, "").DBName)
-			createConcert(t, s)
-			for statement := range strings.SplitSeq(names.Replace(c.create), ";") {
-				s.Exec(t, statement)
-			}
-			s.Backend = s.With(t)
-
-			requireSold(t, s, 2, func(s *script, meet func()) {
-				s.number(readConcert)
-				meet()
-				s.inTx(sql.LevelDefault, func() {
-					if s.number(readConcert+" for update") > s.number(names.Replace(c.count)) {
-						s.exec(sellTicket)
-					}
-				})
-			})
-		})
-	}
-}
-
-func testMySQLRestartsNoHandlerInVain(t *testing.T, d dbtest.Driver) {
-	for name, c := range map[string]struct {
-		create  string
-		handler func(s *script)
-	}{
-		"ViewNamedLikeATable": {"create view {db}.ticket as select 1 as n", func(s *script) { s.inTx(0, func() { s.exec(sellTicket) }) }},
-		"SavepointAfterACollision": {"create function sold() returns integer reads sql data return (select count(*) from ticket)", func(s *script) {
-			s.exec("insert ignore into concert values (1, 2)")
-			s.exec("savepoint own")
-			s.exec("set @own = 1")
-		}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := d.Open(t)
-			createConcert(t, s)
-			s.Exec(t, strings.ReplaceAll(c.create, "{db}", dbtest.MySQLConfig(t, "").DBName))
-			s.Backend = s.With(t)
-			runs := 0
-
-			err := s.Subscribe(t, scripted(func(s *script) { runs++; s.number(readConcert); c.handler(s) }))("1")
-
-			require.NoError(t, err)
-			require.Equal(t, 1, runs)
-		})
-	}
-}
-
-func testMySQLTriggerWithoutADatabaseInTheAddress(t *testing.T, d dbtest.Driver) {
-	s := d.OpenSmall(t, 4)
-	createConcert(t, s)
-	s.Exec(t, "create trigger counts before insert on seat for each row set new.id = (select count(*) from ticket)")
-	config, err := mysql.ParseDSN(servers.Address(t, servers.MySQL))
-	require.NoError(t, err)
-	config.DBName = ""
-	s.Store, err = sqlstore.New(t.Context(), dbtest.OpenDB(t, "mysql", config.FormatDSN(), 4), sqlstore.MySQL(), sqlstore.WithSchema(s.Schema))
-	require.NoError(t, err)
-	defer func() { require.NoError(t, s.DB().Close()) }()
-	schema, runs := s.Schema, 0
-
-	err = s.Subscribe(t, scripted(func(s *script) {
-		runs++
-		s.number("select seats from " + schema + ".concert")
-		s.inTx(sql.LevelDefault, func() { s.exec("insert into " + schema + ".seat values (1)") })
-	}))("1")
-
-	require.NoError(t, err)
-	require.Equal(t, 2, runs)
 }
 
 func createConcert(t *testing.T, s dbtest.Subject) {

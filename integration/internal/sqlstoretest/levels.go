@@ -70,12 +70,14 @@ func testNamedLevelNeverChanges(t *testing.T, d dbtest.Driver) {
 
 func testLevelsOfSingleSubscribers(t *testing.T, d dbtest.Driver) {
 	// The events share a connection, so that a level that stayed in its session would show.
-	s := d.OpenSmall(t, 2)
+	s := d.OpenWithoutLevel(t, 2)
 	createConcert(t, s)
 	single := sqlstore.WithIsolation(sql.LevelSerializable, "sell", "refund")
 	run := func(subscriberID, eventID string, opts ...sqlstore.Option) (level sql.IsolationLevel) {
-		store := s.With(t, opts...)
-		idem, err := idempotency.New(store.Store, idempotency.WithSubscriberID(subscriberID))
+		store, err := sqlstore.New(t.Context(), s.Pool, s.Dialect, opts...)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, store.DB().Close()) }()
+		idem, err := idempotency.New(store, idempotency.WithSubscriberID(subscriberID))
 		require.NoError(t, err)
 		_, err = idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
 			return nil, scripted(func(in *script) { level = levelOf(s, in) })(msg.Context(), store.DB())
@@ -101,9 +103,12 @@ func testSQLiteAcceptsALevel(t *testing.T, d dbtest.Driver) {
 	dbtest.RequireEffects(t, s.Backend, map[string]int{"label": 1})
 }
 
-// testInvariantsAtTheirLevels names the level that the guide gives for each program.
-func testInvariantsAtTheirLevels(t *testing.T, d dbtest.Driver) {
-	s := d.Open(t)
+func testInvariantsAtTheirLevels(t *testing.T, d dbtest.Driver) { KeepInvariants(t, d.Open(t)) }
+
+// KeepInvariants names the level that the guide gives for each program. It needs a database on which
+// handlers run at once, which SQLite is not.
+func KeepInvariants(t *testing.T, s dbtest.Subject) {
+	t.Helper()
 	createConcert(t, s)
 	for _, i := range invariants {
 		level := sql.LevelReadCommitted

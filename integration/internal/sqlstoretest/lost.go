@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -75,7 +76,7 @@ func testDroppedTables(t *testing.T, driver dbtest.Driver) {
 		dbtest.ExecuteAll(t, d.db, "drop table if exists idempotency_"+table)
 	}
 
-	_, err := sqlstore.New(t.Context(), d.db, d.dialect)
+	_, err := sqltest.NewStore(t.Context(), d.db, d.dialect)
 	require.ErrorIs(t, err, idempotency.ErrSetup)
 	require.Regexp(t, "table .*idempotency_claim does not exist.* if the service has used this library before, restore", err)
 	requireLines(t, d.run(t, "", "label"), created)
@@ -91,7 +92,7 @@ func testDumpWithoutTheVersion(t *testing.T, driver dbtest.Driver) {
 		dbtest.ExecuteAll(t, d.db, "delete from idempotency_schema")
 	}
 
-	_, err := sqlstore.New(t.Context(), d.db, d.dialect)
+	_, err := sqltest.NewStore(t.Context(), d.db, d.dialect)
 	require.ErrorIs(t, err, idempotency.ErrSetup)
 	require.ErrorContains(t, err, "has no recorded version")
 	require.NotContains(t, err.Error(), "write-migrations", "that command would say that the folder has all steps")
@@ -117,7 +118,7 @@ func testClaimsInAnotherSchema(t *testing.T, driver dbtest.Driver) {
 	_, after := driver.Empty(t, 1)
 	d.run(t, "", "label")
 
-	_, err := sqlstore.New(t.Context(), d.db, d.dialect, sqlstore.WithSchema(after))
+	_, err := sqltest.NewStore(t.Context(), d.db, d.dialect, sqlstore.WithSchema(after))
 	log := d.run(t, after, "label", "mail")
 
 	require.Regexp(t, "but a table with that name exists in .?"+before, err)

@@ -17,34 +17,20 @@ import (
 )
 
 func testRunsOfThreeEvents(t *testing.T, d dbtest.Driver) {
-	s := d.Open(t)
+	s := d.OpenWithoutLevel(t, 16)
 	createConcert(t, s)
 	for name, c := range map[string]struct {
-		drivers string
 		runs    int
 		handler func(s *script)
 	}{
-		"no BeginTx":      {"", 3, func(s *script) { s.number(readConcert); s.exec(sellTicket); s.number(readConcert) }},
-		"one transaction": {"", 3, func(s *script) { s.exec(sellTicket); s.inTx(0, s.lockThenCount) }},
-		"only locks and writes": {"", 3, func(s *script) {
+		"no BeginTx":      {3, func(s *script) { s.number(readConcert); s.exec(sellTicket); s.number(readConcert) }},
+		"one transaction": {3, func(s *script) { s.exec(sellTicket); s.inTx(0, s.lockThenCount) }},
+		"only locks and writes": {3, func(s *script) {
 			s.number(readConcert)
 			s.inTx(0, func() { s.number(readConcert + " for update"); s.exec(sellTicket) })
 		}},
-		"an old snapshot": {"MySQL", 4, func(s *script) { s.number(readConcert); s.inTx(0, s.lockThenCount) }},
-		"an upsert that writes before it looks": {"MySQL", 4, func(s *script) {
-			s.number(readConcert)
-			s.exec("insert ignore into concert values (1, 2)")
-			s.exec(sellTicket)
-			if s.number("select id from seat"); errors.Is(s.err, sql.ErrNoRows) {
-				s.err = nil
-			}
-		}},
-		"a version check that deletes": {"MySQL", 4, func(s *script) { s.number(readConcert); s.exec("delete from seat"); s.number(readConcert) }},
-		"a hidden error":               {"", 4, func(s *script) { s.inTx(sql.LevelSerializable, s.lockThenCount); s.err = nil }},
+		"a hidden error": {4, func(s *script) { s.inTx(sql.LevelSerializable, s.lockThenCount); s.err = nil }},
 	} {
-		if !s.Is(c.drivers) {
-			continue
-		}
 		runs := 0
 		deliver := s.Subscribe(t, scripted(func(s *script) { runs++; c.handler(s) }))
 

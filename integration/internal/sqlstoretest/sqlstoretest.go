@@ -71,21 +71,16 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"MySQLAutocommitOfAHandler":                   testMySQLAutocommitOfAHandler,
 	})
 	drivers.Only("MySQL-default").Run(t, dbtest.Scenarios{
-		"MySQLUnrelatedEventsRunOnce":              testMySQLUnrelatedEventsRunOnce,
-		"MySQLFunctionThatCounts":                  testMySQLFunctionThatCounts,
-		"MySQLRestartsNoHandlerInVain":             testMySQLRestartsNoHandlerInVain,
-		"MySQLTriggerWithoutADatabaseInTheAddress": testMySQLTriggerWithoutADatabaseInTheAddress,
-		"MigrateWithoutTheIndexPrivilege":          testMigrateWithoutTheIndexPrivilege,
-		"CreateParkingWithoutReadingIt":            testCreateParkingWithoutReadingIt,
-		"MigrateLeavesTimeForTheStart":             testMigrateLeavesTimeForTheStart,
+		"MySQLUnrelatedEventsRunOnce":     testMySQLUnrelatedEventsRunOnce,
+		"MigrateWithoutTheIndexPrivilege": testMigrateWithoutTheIndexPrivilege,
+		"CreateParkingWithoutReadingIt":   testCreateParkingWithoutReadingIt,
+		"MigrateLeavesTimeForTheStart":    testMigrateLeavesTimeForTheStart,
 	})
 }
 
 func testContract(t *testing.T, d dbtest.Driver) {
 	storetest.Run(t, func(t *testing.T) storetest.Backend { return d.Open(t).ForStoretest() })
 }
-
-func testInvariants(t *testing.T, d dbtest.Driver) { KeepInvariants(t, d.Open(t)) }
 
 // testHandlerIsProved runs with each driver, because package idempotencytest stands between the service and its driver.
 func testHandlerIsProved(t *testing.T, d dbtest.Driver) {

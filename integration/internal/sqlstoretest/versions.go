@@ -17,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -79,7 +80,7 @@ func testOlderTables(t *testing.T, d dbtest.Driver) {
 		require.Len(t, log.With(o.schema, "not updated", "denied"), 1)
 	}
 	logged, warned := len(log.With(o.schema, "failed events")), len(log.With(o.schema, "features are off"))
-	store, err := sqlstore.New(ctx, o.service, o.dialect)
+	store, err := sqltest.NewStore(ctx, o.service, o.dialect)
 	require.NoError(t, err)
 	command := func(args ...string) string {
 		var out strings.Builder
@@ -108,7 +109,7 @@ func testOlderTables(t *testing.T, d dbtest.Driver) {
 
 	require.NoError(t, store.SaveFailure(ctx, failure))
 	require.Contains(t, command("status"), "out of paper", "without a restart")
-	_, err = sqlstore.New(ctx, o.service, o.dialect)
+	_, err = sqltest.NewStore(ctx, o.service, o.dialect)
 	require.NoError(t, err)
 	require.Len(t, log.With(o.schema, "features are off"), warned+1)
 }
@@ -120,7 +121,7 @@ func testMigrateWithoutTheIndexPrivilege(t *testing.T, d dbtest.Driver) {
 
 	require.NoError(t, sqlstore.Migrate(t.Context(), o.service, o.dialect))
 
-	_, err := sqlstore.New(t.Context(), o.service, o.dialect)
+	_, err := sqltest.NewStore(t.Context(), o.service, o.dialect)
 	require.NoError(t, err)
 }
 
@@ -131,7 +132,7 @@ func testCreateParkingWithoutReadingIt(t *testing.T, d dbtest.Driver) {
 	for _, table := range []string{"schema", "claim", "produced_message", "call"} {
 		o.exec(t, "grant select, insert, update, delete on idempotency_"+table+" to {schema}")
 	}
-	store, err := sqlstore.New(t.Context(), o.service, o.dialect)
+	store, err := sqltest.NewStore(t.Context(), o.service, o.dialect)
 	require.NoError(t, err)
 
 	require.NoError(t, parking.Migrate(t.Context(), store))
@@ -153,7 +154,7 @@ func testMigrateLeavesTimeForTheStart(t *testing.T, d dbtest.Driver) {
 
 		require.NoError(t, sqlstore.Migrate(ctx, o.owner, o.dialect))
 
-		_, err = sqlstore.New(ctx, o.owner, o.dialect)
+		_, err = sqltest.NewStore(ctx, o.owner, o.dialect)
 		require.NoError(t, err)
 		require.Len(t, log.With(o.schema, "the index of open calls"), 1)
 	})

@@ -27,6 +27,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
@@ -95,7 +96,7 @@ func (s *service) openStore(ctx context.Context) (err error) {
 		s.store, err = postgres.Open(ctx, s.pool, postgres.WithLogger(s.log.Logger()))
 		return err
 	}
-	s.store, err = sqlstore.Open(ctx, s.db, s.driver.Dialect, sqlstore.WithLogger(s.log.Logger()))
+	s.store, err = sqltest.OpenStore(ctx, s.db, s.driver.Dialect, sqlstore.WithLogger(s.log.Logger()))
 	return err
 }
 

@@ -118,7 +118,7 @@ func testLastingFaults(t *testing.T, d dbtest.Driver) {
 	db := newDatabase(t, d)
 	probes := []string{"pg_control_system", "pg_policy", "pg_dist_partition", "to_regprocedure"}
 	if d.Is("MySQL") {
-		probes = []string{"information_schema.triggers", "idempotency_parked"}
+		probes = []string{"idempotency_parked"}
 	}
 
 	for _, probe := range probes {

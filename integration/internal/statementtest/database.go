@@ -18,6 +18,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/rewritetest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -87,7 +88,7 @@ func open(t *testing.T, d dbtest.Driver) *database {
 
 	require.NoError(t, sqlstore.Migrate(t.Context(), db.pool, d.Dialect))
 	var err error
-	db.store, err = sqlstore.New(t.Context(), db.pool, d.Dialect)
+	db.store, err = sqltest.NewStore(t.Context(), db.pool, d.Dialect)
 	require.NoError(t, err)
 	db.Parts = partsOf(t, db.store)
 	return db

@@ -16,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -119,13 +120,13 @@ func testUpgrade(t *testing.T, d dbtest.Driver) {
 	}
 
 	result := db.sweep(t, startup{reset: reset, run: func(log *logtest.Log) (string, error) {
-		store, err := sqlstore.Open(t.Context(), db.pool, d.Dialect, sqlstore.WithLogger(log.Logger()))
+		store, err := sqltest.OpenStore(t.Context(), db.pool, d.Dialect, sqlstore.WithLogger(log.Logger()))
 		if err != nil {
 			return "", err
 		}
 
 		p := partsOf(t, store)
-		return fmt.Sprintf("%+v %s %v %v", p.Tables.Dialect, p.Tables.Identity, p.Levels.Default, p.Levels.RoutinesRead), nil
+		return fmt.Sprintf("%+v %s %v", p.Tables.Dialect, p.Tables.Identity, p.Levels.Default), nil
 	}})
 
 	if d.Is("PostgreSQL") {
@@ -141,7 +142,7 @@ func testSkippedSchema(t *testing.T, d dbtest.Driver) {
 	for _, start := range []func(sqlstore.Option) error{
 		func(opt sqlstore.Option) error { return sqlstore.Migrate(t.Context(), db.pool, d.Dialect, opt) },
 		func(opt sqlstore.Option) error {
-			return dbtest.ErrorOf(sqlstore.New(t.Context(), db.pool, d.Dialect, opt))
+			return dbtest.ErrorOf(sqltest.NewStore(t.Context(), db.pool, d.Dialect, opt))
 		},
 	} {
 		result := db.sweep(t, startup{reset: []string{unpinSchema}, run: func(log *logtest.Log) (string, error) {
@@ -172,7 +173,7 @@ func testMissingTables(t *testing.T, d dbtest.Driver) {
 	const created = "created an empty table"
 
 	openElsewhere := func() error {
-		return dbtest.ErrorOf(sqlstore.New(t.Context(), db.pool, d.Dialect, sqlstore.WithSchema("missing")))
+		return dbtest.ErrorOf(sqltest.NewStore(t.Context(), db.pool, d.Dialect, sqlstore.WithSchema("missing")))
 	}
 	sent, _ := db.during(passAll, openElsewhere)
 	_, err := db.during(failingAt(indexOf(t, sent, listSchemas), db.timeout()), openElsewhere)
@@ -224,21 +225,6 @@ func testSizeColumnOutage(t *testing.T, d dbtest.Driver) {
 
 	require.ErrorIs(t, err, tables.ErrUnavailable)
 	require.Len(t, log.With("may be unable to restore"), 1, "only the first call warns")
-}
-
-func testHiddenCatalog(t *testing.T, d dbtest.Driver) {
-	db := open(t, d)
-
-	for _, fault := range []error{errRefused, db.timeout()} {
-		var store *sqlstore.Store
-		_, err := db.during(failing("information_schema.triggers", fault), func() (err error) {
-			store, err = sqlstore.New(t.Context(), db.pool, d.Dialect)
-			return err
-		})
-
-		require.NoError(t, err)
-		require.True(t, partsOf(t, store).Levels.RoutinesRead, "a trigger that can't be inspected may read")
-	}
 }
 
 // The search is repeated once, and only if a temporary error has left it without any result.

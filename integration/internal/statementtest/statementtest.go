@@ -33,7 +33,6 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"Predecessors":  testPredecessors,
 	})
 	drivers.Only("MySQL").Run(t, dbtest.Scenarios{
-		"HiddenCatalog":    testHiddenCatalog,
 		"ClaimWithQuery":   testClaimWithQuery,
 		"SizeColumnOutage": simulated(testSizeColumnOutage),
 		"StatsFollowPlans": testStatsFollowPlans,

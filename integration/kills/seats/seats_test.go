@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 func TestMySQLSellsEachSeatOnce(t *testing.T) {
 	t.Parallel()
 	t.Run("AtReadCommitted", func(t *testing.T) { sellSeats(t, sql.LevelReadCommitted) })
-	t.Run("WithoutANamedLevel", func(t *testing.T) { sellSeats(t, sql.LevelDefault) })
+	t.Run("AtSerializable", func(t *testing.T) { sellSeats(t, sql.LevelSerializable) })
 }
 
 // sellSeats counts only kills that interrupt a sale, so it sells shows until it has enough of those.

@@ -64,19 +64,14 @@ func book(db *gorm.DB, request string, showID int64) error {
 // The names of all queues of a service begin with Queue.
 type service struct {
 	Database, Queue string
-	// Level is the default one if the service names none.
-	Level sql.IsolationLevel
+	Level           sql.IsolationLevel
 }
 
 func (s service) Serve(ctx context.Context, _ killtest.Random) error {
 	pool := killtest.Must(sql.Open("mysql", s.Database))
 	pool.SetMaxOpenConns(16)
 	pool.SetMaxIdleConns(16)
-	var opts []sqlstore.Option
-	if s.Level != sql.LevelDefault {
-		opts = append(opts, sqlstore.WithIsolation(s.Level))
-	}
-	store := killtest.Must(sqlstore.Open(ctx, pool, sqlstore.MySQL(), opts...))
+	store := killtest.Must(sqlstore.Open(ctx, pool, sqlstore.MySQL(), sqlstore.WithIsolation(s.Level)))
 	db := killtest.Must(openGORM(store.DB()))
 	if err := outbox.Migrate(ctx, store.DB()); err != nil {
 		return err

@@ -38,7 +38,7 @@ func onMySQL(newHandler func(s *idempotencytest.Service, db *sql.DB) handlertest
 			_, err = db.ExecContext(s.Context(), statement)
 			require.NoError(s, err)
 		}
-		store, err := sqlstore.New(s.Context(), db, sqlstore.MySQL())
+		store, err := sqlstore.New(s.Context(), db, sqlstore.MySQL(), sqlstore.WithIsolation(sql.LevelReadCommitted))
 		require.NoError(s, err)
 		return s.Handle(store, idempotency.ConsumerHandler(newHandler(s, db)))
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -86,7 +87,7 @@ func TestMySQLPurgesAtOnce(t *testing.T) {
 	defer m.Exec(t, "drop user {schema}")
 	m.Exec(t, "grant select, insert, delete on {schema}.* to {schema}")
 	m.Exec(t, "grant update on {schema}.idempotency_produced_message to {schema}")
-	store, err := sqlstore.New(t.Context(), dbtest.OpenDB(t, "mysql", config.FormatDSN(), 8), sqlstore.MySQL())
+	store, err := sqltest.NewStore(t.Context(), dbtest.OpenDB(t, "mysql", config.FormatDSN(), 8), sqlstore.MySQL())
 	require.NoError(t, err)
 	var instances sync.WaitGroup
 	var total atomic.Int64

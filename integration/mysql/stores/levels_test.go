@@ -1,33 +1,40 @@
 package stores
 
 import (
+	"context"
 	"database/sql"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-// The log line names no database, so other tests must not run meanwhile.
-func TestMySQLOpenAsksForALevel(t *testing.T) { //nolint:paralleltest // The reason is above.
+func TestRepeatableReadHasToBeChosen(t *testing.T) {
+	t.Parallel()
 	db, _ := dbtest.MySQL.Empty(t, 1)
-	asks := func(opts ...sqlstore.Option) bool {
-		count := func() int {
-			return len(logtest.Default().With("level=ERROR", "open the store with sqlstore.WithIsolation"))
-		}
-		before := count()
-		_, err := sqlstore.Open(t.Context(), db, sqlstore.MySQL(), opts...)
-		require.NoError(t, err)
-		return count() > before
-	}
+	require.NoError(t, sqlstore.Migrate(t.Context(), db, sqlstore.MySQL()), "a migration job needs no level")
 
-	require.True(t, asks())
-	require.True(t, asks(sqlstore.WithIsolation(sql.LevelSerializable, "sell")), "the other subscribers have no level")
-	require.False(t, asks(sqlstore.WithIsolation(sql.LevelRepeatableRead)))
-	require.False(t, asks(sqlstore.ForOperators()))
-	dbtest.ExecuteAll(t, db, "set session transaction isolation level read committed")
-	require.False(t, asks())
+	type constructor = func(context.Context, *sql.DB, sqlstore.Dialect, ...sqlstore.Option) (*sqlstore.Store, error)
+	for _, construct := range []constructor{sqlstore.Open, sqlstore.New} {
+		open := func(poolLevel string, opts ...sqlstore.Option) error {
+			dbtest.ExecuteAll(t, db, "set session transaction isolation level "+poolLevel)
+			return dbtest.ErrorOf(construct(t.Context(), db, sqlstore.MySQL(), opts...))
+		}
+
+		err := open("repeatable read")
+		require.ErrorIs(t, err, idempotency.ErrSetup)
+		require.ErrorContains(t, err, "sqlstore.WithIsolation(sql.LevelReadCommitted)")
+		require.ErrorContains(t, err, "gap locks")
+
+		err = open("repeatable read", sqlstore.WithIsolation(sql.LevelSerializable, "sell"))
+		require.ErrorIs(t, err, idempotency.ErrSetup, "the other subscribers have no level")
+
+		require.NoError(t, open("repeatable read", sqlstore.WithIsolation(sql.LevelRepeatableRead)))
+		require.NoError(t, open("repeatable read", sqlstore.ForOperators()))
+		require.NoError(t, open("read committed"))
+		require.NoError(t, open("serializable"))
+	}
 }

@@ -134,7 +134,7 @@ func TestMySQLReadOnly(t *testing.T) {
 		db := sql.OpenDB(rewritetest.Intercept(connector, func(_ context.Context, query string) (string, error) {
 			return strings.ReplaceAll(query, variable, answer), nil
 		}))
-		_, err := sqlstore.New(t.Context(), db, sqlstore.MySQL())
+		_, err := sqltest.NewStore(t.Context(), db, sqlstore.MySQL())
 		return errors.Join(err, db.Close())
 	}
 

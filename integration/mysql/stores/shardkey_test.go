@@ -8,6 +8,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/shardtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -23,7 +24,7 @@ func TestShardKeyNeedsItsOwnTables(t *testing.T) {
 	t.Parallel()
 	db := dbtest.OpenMySQL(t, "").Pool
 
-	_, err := sqlstore.New(t.Context(), db, sqlstore.MySQL(), shardtest.ByCustomer)
+	_, err := sqltest.NewStore(t.Context(), db, sqlstore.MySQL(), shardtest.ByCustomer)
 
 	require.ErrorContains(t, err, "created without WithShardKey")
 	require.ErrorContains(t, sqlstore.Migrate(t.Context(), db, sqlstore.MySQL(), shardtest.ByCustomer), "created without WithShardKey")

@@ -395,7 +395,7 @@ func TestMySQLMigrateAtOnce(t *testing.T) {
 	instances.Wait()
 
 	require.NoError(t, errors.Join(errs...))
-	_, err := sqlstore.New(t.Context(), db, sqlstore.MySQL())
+	_, err := sqltest.NewStore(t.Context(), db, sqlstore.MySQL())
 	require.NoError(t, err)
 }
 
@@ -418,7 +418,7 @@ func TestMySQLSetup(t *testing.T) {
 				require.NoError(t, err)
 			}
 
-			_, err := sqlstore.New(t.Context(), dbtest.OpenDB(t, "mysql", config.FormatDSN()+"?"+test.options, 1), sqlstore.MySQL())
+			_, err := sqltest.NewStore(t.Context(), dbtest.OpenDB(t, "mysql", config.FormatDSN()+"?"+test.options, 1), sqlstore.MySQL())
 
 			require.ErrorIs(t, err, idempotency.ErrSetup)
 			require.ErrorContains(t, err, test.want)

@@ -20,6 +20,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -35,7 +36,7 @@ func TestMySQLThatMayLoseCommits(t *testing.T) {
 		_, err := db.ExecContext(t.Context(), "set global "+strings.Replace(setting, "1", "0", 1))
 		require.NoError(t, err)
 
-		_, err = sqlstore.New(t.Context(), db, sqlstore.MySQL())
+		_, err = sqltest.NewStore(t.Context(), db, sqlstore.MySQL())
 
 		require.ErrorIs(t, err, idempotency.ErrSetup)
 		require.ErrorContains(t, err, `run "set global `+setting)
@@ -43,7 +44,7 @@ func TestMySQLThatMayLoseCommits(t *testing.T) {
 		_, err = db.ExecContext(t.Context(), "set global "+setting)
 		require.NoError(t, err)
 	}
-	_, err := sqlstore.New(t.Context(), db, sqlstore.MySQL())
+	_, err := sqltest.NewStore(t.Context(), db, sqlstore.MySQL())
 	require.NoError(t, err)
 }
 
@@ -73,7 +74,7 @@ func TestMySQLOutboxLogsAStoreOnAnotherServer(t *testing.T) {
 
 	// The first store's location must not be taken for the second's.
 	for _, db := range []*sql.DB{own, other} {
-		store, err := sqlstore.Open(t.Context(), db, sqlstore.MySQL())
+		store, err := sqltest.OpenStore(t.Context(), db, sqlstore.MySQL())
 		require.NoError(t, err)
 		idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping"))
 		require.NoError(t, err)

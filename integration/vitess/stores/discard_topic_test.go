@@ -10,6 +10,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -20,7 +21,7 @@ func TestVitessDiscardTopic(t *testing.T) {
 		testDiscardTopic(t, openVitess(t, "").Store, "plain")
 	})
 	t.Run("two shards", func(t *testing.T) {
-		store, err := sqlstore.Open(t.Context(), twoShards(t, ""), sqlstore.MySQL(), sqlstore.WithShardKey(func(*message.Message) string { return "1" }))
+		store, err := sqltest.OpenStore(t.Context(), twoShards(t, ""), sqlstore.MySQL(), sqlstore.WithShardKey(func(*message.Message) string { return "1" }))
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, store.DB().Close()) })
 		testDiscardTopic(t, store, "numbers")

@@ -10,6 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -21,7 +22,7 @@ func TestVitessStuckOutbox(t *testing.T) {
 	})
 	t.Run("two shards", func(t *testing.T) {
 		shardKey := sqlstore.WithShardKey(func(*message.Message) string { return "1" })
-		store, err := sqlstore.Open(t.Context(), twoShards(t, ""), sqlstore.MySQL(), shardKey)
+		store, err := sqltest.OpenStore(t.Context(), twoShards(t, ""), sqlstore.MySQL(), shardKey)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, store.DB().Close()) })
 		testStuckOutbox(t, store, "numbers")

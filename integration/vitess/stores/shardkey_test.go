@@ -105,7 +105,7 @@ func TestVitessShardsNeedTheirVSchema(t *testing.T) {
 		t.Run(want, func(t *testing.T) {
 			db := twoShards(t, "", mistake...)
 
-			_, err := sqlstore.New(t.Context(), db, sqlstore.MySQL(), shardtest.ByCustomer)
+			_, err := sqltest.NewStore(t.Context(), db, sqlstore.MySQL(), shardtest.ByCustomer)
 
 			require.ErrorIs(t, err, idempotency.ErrSetup)
 			require.ErrorContains(t, err, want)

@@ -78,7 +78,7 @@ func TestVitessHandlerReadsASecondShard(t *testing.T) {
 // In these cases, the store sees no statement fail.
 func TestVitessTransactionKiller(t *testing.T) {
 	s := openVitess(t, "")
-	store, err := sqlstore.New(t.Context(), dbtest.OpenDB(t, "mysql", vitessAddress(t)+"?transaction_timeout=3000", 2), sqlstore.MySQL())
+	store, err := sqltest.NewStore(t.Context(), dbtest.OpenDB(t, "mysql", vitessAddress(t)+"?transaction_timeout=3000", 2), sqlstore.MySQL())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, store.DB().Close()) }()
 	for name, goOn := range map[string]func(ctx context.Context, tx *sql.Tx){
@@ -159,6 +159,7 @@ func TestVitessProcedureThatCommits(t *testing.T) {
 
 func TestVitessSessionKeepsItsSettings(t *testing.T) {
 	ctx, s := t.Context(), openVitess(t, "")
+	s.Backend = s.With(t, sqlstore.WithIsolation(sql.LevelSerializable))
 	s.Pool.SetMaxOpenConns(1)
 	settings := func() (all [4]string) {
 		row := s.Pool.QueryRowContext(ctx, "select @@autocommit, @@transaction_mode, @@workload, @@transaction_isolation")

@@ -133,7 +133,7 @@ func TestVitessPollSeesAPause(t *testing.T) {
 		require.Nil(t, poll())
 		dbtest.ExecuteAll(t, s.Pool, "begin", "select count(*) from idempotency_claim")
 
-		other, err := sqlstore.New(t.Context(), dbtest.OpenDB(t, "mysql", vitessAddress(t), 2), sqlstore.MySQL())
+		other, err := sqltest.NewStore(t.Context(), dbtest.OpenDB(t, "mysql", vitessAddress(t), 2), sqlstore.MySQL())
 		require.NoError(t, err)
 		require.NoError(t, stores.Commit(t.Context(), other, idempotency.Claim{Key: key}))
 
@@ -197,7 +197,7 @@ func TestVitessMoreRowsThanATabletAllows(t *testing.T) {
 func TestVitessThatIgnoresSettingsIsRefused(t *testing.T) {
 	openVitess(t, "")
 
-	_, err := sqlstore.New(t.Context(), dbtest.OpenDB(t, "mysql", vitessAddress(t)+"?enable_system_settings=0", 1), sqlstore.MySQL())
+	_, err := sqltest.NewStore(t.Context(), dbtest.OpenDB(t, "mysql", vitessAddress(t)+"?enable_system_settings=0", 1), sqlstore.MySQL())
 
 	require.ErrorIs(t, err, idempotency.ErrSetup)
 }

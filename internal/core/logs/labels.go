@@ -57,8 +57,6 @@ const (
 const (
 	GuessedSerializable Label = "events now run as Serializable, which can repeat and deadlock their handler"
 
-	NoIsolation Label = "no default isolation level is named, so handlers may run again as Serializable and deadlock"
-
 	IgnoredLimits Label = "limits on store.DB() are ignored"
 
 	MissingSchema Label = "a missing schema of the search path will hide the table once it exists"

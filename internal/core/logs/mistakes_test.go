@@ -29,7 +29,6 @@ func TestLabelsKeepTheirReleasedValues(t *testing.T) {
 		logs.TooLate:                "statement or message was refused, because its handler had returned, and the event counts as processed",
 		logs.RepublishedEvent:       "handler published its own event ID to its own topic, where it is skipped as a duplicate or refused",
 		logs.GuessedSerializable:    "events now run as Serializable, which can repeat and deadlock their handler",
-		logs.NoIsolation:            "no default isolation level is named, so handlers may run again as Serializable and deadlock",
 		logs.IgnoredLimits:          "limits on store.DB() are ignored",
 		logs.MissingSchema:          "a missing schema of the search path will hide the table once it exists",
 		logs.CitusTable:             "Citus commits this table apart from your rows, so a crash can repeat an event or lose a message",

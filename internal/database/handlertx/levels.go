@@ -57,15 +57,12 @@ func subscribersIn[V any](settings map[string]V) []string {
 	return slices.DeleteFunc(ids, func(id string) bool { return id == anySubscriber })
 }
 
-// NeedsConfiguredLevel reports whether the user should configure a default level. That's the case
-// if events would otherwise start at MySQL's Repeatable Read, where even ordinary code makes the
-// [guesser] switch to Serializable.
+// NeedsConfiguredLevel reports whether the user has to configure a default level. That's the case
+// if events would otherwise start at MySQL's Repeatable Read. A handler's reads would miss rows that
+// they find on a pool, and unlike PostgreSQL, MySQL lets it write on the basis of them.
 func (l *Levels) NeedsConfiguredLevel() bool {
-	return l.isMySQLRepeatableRead() && l.Named[anySubscriber] == sql.LevelDefault
-}
-
-func (l *Levels) isMySQLRepeatableRead() bool {
-	return l.Syntax == sqltext.MySQL && l.Default == sql.LevelRepeatableRead
+	isMySQLRepeatableRead := l.Syntax == sqltext.MySQL && l.Default == sql.LevelRepeatableRead
+	return isMySQLRepeatableRead && l.Named[anySubscriber] == sql.LevelDefault
 }
 
 // configuredLevel returns the level that the user set for a subscriber, or [sql.LevelDefault] if

@@ -45,10 +45,6 @@ type Effects struct {
 	// verbs and DDL, which read-only code may need for a temporary table.
 	Writes bool
 
-	// MayRead is true if a statement may read rows without locking them, and therefore from a
-	// snapshot.
-	MayRead bool
-
 	// SetsAutocommit is true if later statements on the connection may no longer commit
 	// automatically.
 	SetsAutocommit bool
@@ -76,7 +72,7 @@ var harmlessBeforeParen = []string{
 // Effects returns the combined effects of the statements in text.
 func (s Syntax) Effects(text string) Effects {
 	if text == Unknown {
-		return Effects{MayEnd: true, MayWrite: true, Writes: true, MayRead: true}
+		return Effects{MayEnd: true, MayWrite: true, Writes: true}
 	}
 
 	lex := lexer{syntax: s, backslashEscapes: s == MySQL}
@@ -153,7 +149,6 @@ func (e *Effects) add(stmt statement, syntax Syntax) {
 	isOpaque := syntax == MySQL && !stmt.isPlainOnMySQL()
 
 	e.MayEnd = e.MayEnd || isOpaque || stmt.endsTransaction()
-	e.MayRead = e.MayRead || isOpaque || stmt.readsWithoutLock()
 	e.MayWrite = e.MayWrite || stmt.mayWrite()
 	e.Writes = e.Writes || stmt.changesRows(syntax)
 

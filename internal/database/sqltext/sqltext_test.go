@@ -180,24 +180,6 @@ func TestBlockCommentsNestOnlyOnPostgreSQL(t *testing.T) {
 	}
 }
 
-func TestMayRead(t *testing.T) {
-	t.Parallel()
-	for text, want := range map[string]bool{
-		"select n from t": true,
-		"select (select count(*) from u) from t for update":     true,
-		"update t set n = (select n from u)":                    true,
-		"call p()":                                              true,
-		"select count(t.id) from c left join t for update of c": true,
-		"select n from c, t for share of `c` nowait":            true,
-		"select n from t where n in (table u) for update":       true,
-		"select n from t for update skip locked":                false,
-		"select last_insert_id()":                               false,
-		"delete from t":                                         false,
-	} {
-		require.Equal(t, want, sqltext.MySQL.Effects(text).MayRead, text)
-	}
-}
-
 func TestWrites(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]bool{

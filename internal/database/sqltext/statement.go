@@ -83,24 +83,6 @@ func (s statement) endsTransaction() bool {
 	return s.hasVerb("commit", "end", "abort") || s.startsWith("prepare", "transaction")
 }
 
-// readsWithoutLock reports whether the statement may read rows without locking them.
-func (s statement) readsWithoutLock() bool {
-	if !s.containsAny("from") {
-		return false
-	}
-
-	// A locking clause doesn't cover subqueries, so every query needs its own.
-	// TABLE t is short for SELECT * FROM t.
-	queries := s.countPhrase("select") + s.countPhrase("table")
-	locks := s.countPhrase("for", "update") + s.countPhrase("for", "share") + s.countPhrase("in", "share", "mode")
-	if queries > locks {
-		return true
-	}
-
-	// With OF, a locking clause covers only some of the tables.
-	return s.countPhrase("update", "of") > 0 || s.countPhrase("share", "of") > 0
-}
-
 // mayWrite reports whether the statement could write. An unknown verb counts as a write.
 func (s statement) mayWrite() bool {
 	if s.hasVerb("with") {

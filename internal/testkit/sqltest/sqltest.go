@@ -37,7 +37,7 @@ func Open(t *testing.T, db *sql.DB, d sqlstore.Dialect, schema string) Backend {
 	}
 	require.NoError(t, sqlstore.Migrate(t.Context(), db, d, sqlstore.WithSchema(schema)))
 	var err error
-	b.Store, err = sqlstore.New(t.Context(), db, d, sqlstore.WithSchema(schema))
+	b.Store, err = NewStore(t.Context(), db, d, sqlstore.WithSchema(schema))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, b.DB().Close()) })
 	b.Exec(t, "create table {schema}.effect (name text not null)")
@@ -45,6 +45,25 @@ func Open(t *testing.T, db *sql.DB, d sqlstore.Dialect, schema string) Backend {
 		b.Exec(t, "create procedure {schema}.implicit_commit() drop table if exists nothing")
 	}
 	return b
+}
+
+// NewStore is [sqlstore.New] with the default level that MySQL requires, unless opts has another.
+func NewStore(ctx context.Context, db *sql.DB, d sqlstore.Dialect, opts ...sqlstore.Option) (*sqlstore.Store, error) {
+	return sqlstore.New(ctx, db, d, withLevel(d, opts)...)
+}
+
+// OpenStore is like [NewStore], but calls [sqlstore.Open].
+func OpenStore(ctx context.Context, db *sql.DB, d sqlstore.Dialect, opts ...sqlstore.Option) (*sqlstore.Store, error) {
+	return sqlstore.Open(ctx, db, d, withLevel(d, opts)...)
+}
+
+// withLevel chooses Repeatable Read, whose snapshots and gap locks are harder on the library's own
+// statements than Read Committed.
+func withLevel(d sqlstore.Dialect, opts []sqlstore.Option) []sqlstore.Option {
+	if d != sqlstore.MySQL() {
+		return opts
+	}
+	return append([]sqlstore.Option{sqlstore.WithIsolation(sql.LevelRepeatableRead)}, opts...)
 }
 
 // Borrow is [Open] on PostgreSQL, in a schema from [pgtest.Borrow].
@@ -63,7 +82,7 @@ func (b Backend) With(t *testing.T, opts ...sqlstore.Option) Backend {
 		opts = append([]sqlstore.Option{sqlstore.WithSchema(b.Schema)}, opts...)
 	}
 	var err error
-	b.Store, err = sqlstore.New(t.Context(), b.Pool, b.Dialect, opts...)
+	b.Store, err = NewStore(t.Context(), b.Pool, b.Dialect, opts...)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, b.DB().Close()) })
 	return b

@@ -12,7 +12,7 @@ import (
 )
 
 func open(ctx context.Context, address string, _ *message.Router) (idempotency.Store, message.NoPublishHandlerFunc) {
-	store := must(sqlstore.Open(ctx, must(sql.Open("mysql", address)), sqlstore.MySQL()))
+	store := must(sqlstore.Open(ctx, must(sql.Open("mysql", address)), sqlstore.MySQL(), sqlstore.WithIsolation(sql.LevelReadCommitted)))
 	return store, func(msg *message.Message) error {
 		_, err := store.DB().ExecContext(msg.Context(), insertLabel)
 		return err

@@ -19,6 +19,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/mysqltest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -145,7 +146,7 @@ func (c Consumer) Serve(ctx context.Context, _ killtest.Random) error {
 	db := killtest.Must(sql.Open("mysql", c.Database))
 	db.SetMaxOpenConns(8)
 	db.SetMaxIdleConns(8)
-	store := killtest.Must(sqlstore.New(ctx, db, sqlstore.MySQL()))
+	store := killtest.Must(sqltest.NewStore(ctx, db, sqlstore.MySQL()))
 	idem := killtest.Must(idempotency.New(store, idempotency.WithSubscriberID("shipping"), idempotency.WithLogger(watermill.NopLogger{})))
 	handle := idem.Middleware(idempotency.Handler(func(ctx context.Context, tx *sql.Tx, msg *message.Message) ([]*message.Message, error) {
 		_, err := tx.ExecContext(ctx, "insert into effect (name) values (?)", msg.UUID)
