@@ -9,6 +9,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
@@ -23,7 +24,7 @@ const ownTxTimeout = 30 * time.Second
 // time if the outbox shouldn't hold the message back.
 func (o *Outbox) checkDelay(topic string, msg *message.Message) (time.Time, error) {
 	if !o.hasDelays() {
-		return time.Time{}, nil
+		return time.Time{}, o.checkNotEarly(msg)
 	}
 
 	delay := delays.Of(msg)
@@ -55,12 +56,37 @@ func (o *Outbox) checkDelay(topic string, msg *message.Message) (time.Time, erro
 	return dueAt, nil
 }
 
+// checkNotEarly returns an error if msg has a delay that neither the outbox nor the broker would
+// honor.
+func (o *Outbox) checkNotEarly(msg *message.Message) error {
+	if o.delaySupport != delays.Ignored {
+		return nil
+	}
+
+	// A dead letter has to go out, and so does one that's being requeued. Its delay is the backoff
+	// that DelayOnError has left on it.
+	if compat.HasFailed(msg) && !handlerctx.From(msg.Context()).IsRunning() {
+		return nil
+	}
+
+	if delay := delays.Of(msg); !delay.IsOver() && delay != delays.Inherited(msg) {
+		return fmt.Errorf("message %q has a delay, but would be sent immediately; open the outbox with outbox.WithDelays(), "+
+			"or with outbox.WithBrokerDelays() if your broker's publisher delays messages itself", msg.UUID)
+	}
+	return nil
+}
+
 // splitByDelay separates the messages that can go straight to the broker from those that have to
 // wait, and encodes the latter.
 func (o *Outbox) splitByDelay(
 	topic string, messages []*message.Message,
 ) (immediate []*message.Message, delayed []dialect.EncodedMessage, err error) {
 	if !o.hasDelays() {
+		for _, msg := range messages {
+			if err := o.checkNotEarly(msg); err != nil {
+				return nil, nil, err
+			}
+		}
 		return messages, nil, nil
 	}
 
@@ -86,6 +112,10 @@ func (o *Outbox) splitByDelay(
 
 // storeInOwnTx stores delayed messages that don't belong to any of the caller's transactions.
 func (o *Outbox) storeInOwnTx(ctx context.Context, messages []dialect.EncodedMessage) error {
+	if err := o.checkOwner(); err != nil {
+		return err
+	}
+
 	ctx, cancelGrace := withShutdownGrace(outsideHandler(ctx))
 	defer cancelGrace()
 	ctx, cancelTimeout := context.WithTimeout(ctx, ownTxTimeout)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
@@ -35,7 +36,7 @@ var errPublisherHung = errors.New(outboxes.HungText)
 
 // Forward forwards stored messages like [Publisher.Start], but blocks until ctx is canceled and
 // then returns nil. Any remaining messages stay in the table. If logger is nil, Forward uses the
-// logger set by [WithLogger].
+// logger set by [WithLogger]. It returns an error at once if the outbox belongs to another service.
 //
 // Deprecated: Pass your broker's publisher and the same options to [OpenPublisher] or
 // [NewPublisher], then call [Publisher.Start] and [Publisher.Shutdown]. Note that Shutdown closes
@@ -43,6 +44,10 @@ var errPublisherHung = errors.New(outboxes.HungText)
 func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger watermill.LoggerAdapter) error {
 	if logger == nil {
 		logger = o.forwarderLogger()
+	}
+
+	if err := o.claimAtStartup(ctx); err != nil {
+		return fmt.Errorf("outbox: Forward: %w", err)
 	}
 
 	f := newForwarder(o, to, logs.Tidy(logger), shutdownGrace)
@@ -70,9 +75,6 @@ type forwarder struct {
 	broker message.Publisher
 	logger watermill.LoggerAdapter
 	pacer  *pacer
-
-	// brokerDelays is what broker does with a delay.
-	brokerDelays delays.Support
 
 	// brokerReadsDelays is set if broker needs the metadata even of a delay that's over.
 	brokerReadsDelays bool
@@ -128,7 +130,6 @@ func newForwarder(
 		broker:            broker,
 		logger:            logger,
 		pacer:             newPacer(),
-		brokerDelays:      delays.SupportOf(broker),
 		brokerReadsDelays: compat.ReadsDelays(broker),
 		databaseFailures:  failureTracker{log: log, text: databaseFailureText},
 		brokerFailures:    failureTracker{log: log, text: brokerText, reporter: newFailureReporter(o, logger)},
@@ -234,12 +235,17 @@ func (f *forwarder) isDrained() bool {
 
 // publishAsync calls the broker's publisher in a new goroutine and returns a channel for the
 // result. If the publisher panics or calls runtime.Goexit, the result is an error.
-func (f *forwarder) publishAsync(topic string, msg *message.Message) <-chan error {
+func (f *forwarder) publishAsync(ctx context.Context, topic string, msg *message.Message) <-chan error {
 	// A delay that isn't over comes from an instance without WithDelays, and is left to the broker.
 	if f.outbox.hasDelays() && delays.Of(msg).IsOver() {
 		msg = delays.ForBroker(msg, f.brokerReadsDelays)
 	}
-	f.outbox.delayWarning.Check(f.outbox.logger, f.brokerDelays, topic, msg)
+
+	// The message's context follows ctx only until the broker has accepted the message, since an
+	// in-memory broker can pass that context on to a handler.
+	msgCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	unlink := context.AfterFunc(ctx, cancel)
+	msg.SetContext(msgCtx)
 
 	result := make(chan error, 1)
 
@@ -250,10 +256,14 @@ func (f *forwarder) publishAsync(topic string, msg *message.Message) <-chan erro
 			if r := recover(); r != nil {
 				err = fmt.Errorf("the publisher panicked: %v\n%s", r, debug.Stack())
 			}
+			unlink()
+			if err != nil {
+				cancel()
+			}
 			result <- err
 		}()
 
-		err = f.broker.Publish(topic, msg)
+		err = fault.Usable(f.broker.Publish(topic, msg))
 	}()
 
 	return result

@@ -31,6 +31,10 @@ type pollResult struct {
 // poll does the database work for one iteration of the main loop. While the table stays empty,
 // that's just a peek.
 func (f *keyedForwarder) poll(ctx context.Context, isPass bool) (pollResult, error) {
+	if err := f.outbox.claim(ctx); err != nil {
+		return pollResult{}, err
+	}
+
 	plan := pollPlan{needsFirstOffset: true}
 
 	wasIdle := f.tableState == tableEmpty && len(f.published) == 0

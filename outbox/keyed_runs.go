@@ -180,10 +180,8 @@ func (f *keyedForwarder) publishMessage(ctx context.Context, stored dialect.Mess
 		return err
 	}
 
-	msg.SetContext(ctx)
-
 	// The extra goroutine protects the run from a publisher that panics or calls runtime.Goexit.
-	if err := <-f.publishAsync(topic, msg); err != nil {
+	if err := <-f.publishAsync(ctx, topic, msg); err != nil {
 		return wrapPublishError(topic, msg, err)
 	}
 	return nil

@@ -56,15 +56,15 @@ type Outbox struct {
 	// delayed is nil without WithDelays.
 	delayed dialect.DelayedTable
 
-	// delaySupport is also read by the middleware, through [delays.SupportOf].
+	// delaySupport is Ignored if delayed messages are refused, and Unknown if they're left to the
+	// broker. The middleware reads it too, through [delays.SupportOf].
 	delaySupport delays.Support
 
 	// brokerMayReadDelays is true unless a Publisher knows that its broker doesn't need delay
 	// metadata. A bare Outbox stores the metadata, and leaves the decision to the forwarder.
 	brokerMayReadDelays bool
 
-	// delayWarning is shared by everything that hands this outbox's messages to a broker.
-	delayWarning delays.Warning
+	owner *ownership
 
 	// logger is nil if the default logger should be used.
 	logger watermill.LoggerAdapter
@@ -91,6 +91,14 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 				"(check SELECT, INSERT and DELETE privileges): %w",
 				o.delayed.TableName(), tables.AsWriteSetupError(ctx, err))
 		}
+	}
+
+	// Only forwarding makes a service the owner, so a process that just monitors can't become it.
+	if err := o.loadOwner(ctx, nil); err != nil {
+		return nil, fmt.Errorf("outbox: New: %w", tables.AsWriteSetupError(ctx, err))
+	}
+	if err := o.checkOwner(); err != nil {
+		return nil, fmt.Errorf("outbox: New: %w", err)
 	}
 
 	// A successful dry run has recorded the location, so the pointer isn't nil.
@@ -144,7 +152,14 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 		dialect:          d,
 		table:            d.TableName(),
 		checkedLocations: new(sync.Map),
+		owner:            new(ownership),
 		logger:           cfg.table.Logger,
+	}
+	if cfg.owner != nil {
+		o.owner.declared = []string{*cfg.owner}
+	}
+	if !cfg.hasBrokerDelays {
+		o.delaySupport = delays.Ignored
 	}
 	if cfg.orderingKey != nil && *cfg.orderingKey != nil {
 		o.orderingKey = cfg.orderingKey

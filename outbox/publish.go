@@ -69,6 +69,9 @@ func (o *Outbox) store(ctx context.Context, findTx txFinder, topic string, messa
 	if err != nil {
 		return err
 	}
+	if err := o.checkOwner(); err != nil {
+		return err
+	}
 
 	// Brokers' publishers accept a canceled context, such as an errgroup's after Wait has returned,
 	// so the outbox has to as well.

@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
@@ -34,9 +35,6 @@ type Publisher struct {
 	outbox *Outbox
 	broker message.Publisher
 	safety publisherSafety
-
-	// brokerDelays is what broker does with a delay.
-	brokerDelays delays.Support
 
 	// stopped is canceled when Shutdown calls stop.
 	stopped context.Context //nolint:containedctx // It links Shutdown to the contexts given to Start.
@@ -97,8 +95,11 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 		return nil, err
 	}
 	o.brokerMayReadDelays = compat.ReadsDelays(broker)
+	if !o.hasDelays() && compat.HonorsDelays(broker) {
+		o.delaySupport = delays.Unknown
+	}
 
-	p := &Publisher{outbox: o, broker: broker, safety: safetyOf(broker), brokerDelays: delays.SupportOf(broker)}
+	p := &Publisher{outbox: o, broker: broker, safety: safetyOf(broker)}
 	p.stopped, p.stop = context.WithCancel(context.Background())
 	p.markIdle()
 	return p, nil
@@ -111,6 +112,9 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 // Forwarding waits until router is running, because GoChannel drops messages that have no
 // subscriber. If you add handlers after router.Run, call Start after RunHandlers. If the process
 // has no router, pass nil.
+//
+// If the outbox turns out to belong to another service, nothing is stored or forwarded, and
+// router.Run fails if the middleware is installed on it. See [WithOwner].
 //
 // Messages go out one at a time and in order, unless you set [WithKey]. Failures are retried every
 // second, so a message that the broker always rejects blocks later ones until you discard it.
@@ -126,9 +130,20 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 //
 // [outbox reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/outbox.md#forwarding
 func (p *Publisher) Start(ctx context.Context, router *message.Router) {
-	p.lastStart.Store(&startArgs{ctx: ctx, router: router})
+	start := &startArgs{ctx: ctx, router: router}
+	p.lastStart.Store(start)
 	p.idleSince.Store(nil)
-	p.forwarders.Go(func() { p.runForwarder(ctx, router) })
+
+	// The owner has to be settled before the first message is stored. Start can't return a refusal,
+	// but router.Run, Publish and the forwarder all repeat it.
+	_ = p.outbox.claimAtStartup(ctx)
+	release := p.guardRouter(start)
+
+	p.forwarders.Go(func() {
+		defer release()
+
+		p.runForwarder(ctx, router)
+	})
 }
 
 // Publish stores each message in the outbox or sends it straight to the broker, depending on the
@@ -150,7 +165,8 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 // anything the broker's marshaler needs in the metadata.
 //
 // With [WithDelays], a message that has a Watermill delay is stored until it's due, even if it
-// would otherwise be sent immediately. Without that option, most brokers ignore the delay.
+// would otherwise be sent immediately. Without that option, Publish refuses the message, unless
+// [WithBrokerDelays] applies. Dead letters and a delay copied from the incoming event still pass.
 //
 // If a handler's message can't be stored, the attempt fails even if the handler swallows the error.
 // See the [outbox reference] for errors, size limits and sharding.
@@ -267,7 +283,7 @@ func (p *Publisher) publishDirectly(topic string, messages []*message.Message) e
 	if isUnstorable && len(messages) == 1 && isDeadLetterAfterHandler(messages[0].Context(), messages[0]) {
 		const text = "idempotency: outbox can't store a delayed dead letter, so it's being sent immediately"
 		logs.To(p.outbox.logger).Error(text, "table", p.outbox.table, "err", err)
-		return p.broker.Publish(topic, messages...)
+		return fault.Usable(p.broker.Publish(topic, messages...))
 	}
 	return err
 }
@@ -282,9 +298,8 @@ func (p *Publisher) sendOrDelay(topic string, messages []*message.Message) error
 	// The broker goes first, or each retry during a broker outage would store the delayed messages
 	// again.
 	if len(immediate) > 0 {
-		p.outbox.delayWarning.Check(p.outbox.logger, p.brokerDelays, topic, immediate...)
 		if err := p.broker.Publish(topic, immediate...); err != nil {
-			return err
+			return fault.Usable(err)
 		}
 	}
 

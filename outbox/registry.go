@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/ThreeDotsLabs/watermill/message"
+
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
@@ -91,8 +93,13 @@ func (r *forwarderRegistry) outboxesIn(database, table string) []*Outbox {
 
 // conflictsWith reports whether other forwards the same table to a different publisher.
 func (f *forwarder) conflictsWith(other *forwarder) bool {
+	return isTableSplit(f.outbox, f.broker, other.outbox, other.broker)
+}
+
+// isTableSplit reports whether two outboxes have the same table but different publishers.
+func isTableSplit(a *Outbox, brokerOfA message.Publisher, b *Outbox, brokerOfB message.Publisher) bool {
 	// Comparing two interfaces panics if the values in them aren't comparable.
-	isSamePublisher := reflect.ValueOf(f.broker).Comparable() && other.broker == f.broker
-	isSameTable := other.outbox.table == f.outbox.table && other.outbox.isAt(*f.outbox.location.Load())
+	isSamePublisher := reflect.ValueOf(brokerOfA).Comparable() && brokerOfB == brokerOfA
+	isSameTable := b.table == a.table && b.isAt(*a.location.Load())
 	return isSameTable && !isSamePublisher
 }

@@ -72,6 +72,10 @@ func (f *sequentialForwarder) poll(ctx context.Context) ([]dialect.Message, erro
 	ctx, cancel := withPollGrace(ctx)
 	defer cancel()
 
+	if err := f.outbox.claim(ctx); err != nil {
+		return nil, err
+	}
+
 	if !f.pacer.followsCommit && len(f.published) == 0 {
 		f.peek(ctx)
 		if f.tableState == tableEmpty {

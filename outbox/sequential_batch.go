@@ -80,8 +80,7 @@ func (f *sequentialForwarder) publishMessage(ctx context.Context, lease *batchLe
 	msgCtx, cancelMessage := context.WithCancel(graceCtx)
 	defer cancelMessage()
 
-	msg.SetContext(msgCtx)
-	result := f.publishAsync(topic, msg)
+	result := f.publishAsync(msgCtx, topic, msg)
 
 	ticker := time.NewTicker(renewalInterval)
 	defer ticker.Stop()

@@ -20,7 +20,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -105,7 +104,7 @@ func TestDelayedRequeuerKeepsItsBackoff(t *testing.T) {
 }
 
 // The library recognizes these publishers by the names of their types, which no compiler checks.
-func TestOnlyAnIgnoredPendingDelayIsLogged(t *testing.T) {
+func TestPublishersThatDelayAreRecognized(t *testing.T) {
 	t.Parallel()
 	db, _ := dbtest.PGX.Empty(t, 1)
 	plainSQL, err := wsql4.NewPublisher(wsql4.BeginnerFromStdSQL(db), wsql4.PublisherConfig{SchemaAdapter: wsql4.DefaultPostgreSQLSchema{}}, nil)
@@ -113,24 +112,16 @@ func TestOnlyAnIgnoredPendingDelayIsLogged(t *testing.T) {
 	delayedSQL, err := wsql4.NewDelayedPostgreSQLPublisher(wsql4.BeginnerFromStdSQL(db), wsql4.DelayedPostgreSQLPublisherConfig{})
 	require.NoError(t, err)
 
-	for publisher, lines := range map[message.Publisher]int{
-		&nats.Publisher{}:        1,
-		&jetstream.Publisher{}:   1,
-		&redisstream.Publisher{}: 1,
-		&gochannel.GoChannel{}:   1,
-		plainSQL:                 1,
-		delayedSQL:               0,
+	for publisher, honorsDelays := range map[message.Publisher]bool{
+		&nats.Publisher{}:        false,
+		&jetstream.Publisher{}:   false,
+		&redisstream.Publisher{}: false,
+		&gochannel.GoChannel{}:   false,
+		plainSQL:                 false,
+		delayedSQL:               true,
 	} {
-		var warning delays.Warning
-		log, msg := &logtest.Log{}, message.NewMessage("1", nil)
-
-		delay.Message(msg, delay.For(time.Nanosecond))
-		warning.Check(log.Logger(), delays.SupportOf(publisher), "deadlines", msg)
-		require.Empty(t, log.With("sent immediately"), "%T", publisher)
-
-		delay.Message(msg, delay.For(time.Hour))
-		warning.Check(log.Logger(), delays.SupportOf(publisher), "deadlines", msg)
-		require.Len(t, log.With("sent immediately"), lines, "%T", publisher)
+		require.Equal(t, honorsDelays, compat.HonorsDelays(publisher), "%T", publisher)
+		require.Equal(t, !honorsDelays, delays.SupportOf(publisher) == delays.Ignored, "%T", publisher)
 	}
 }
 

@@ -20,6 +20,13 @@ func IgnoresDelays(pub message.Publisher) bool {
 	return reaches(pub, sendsImmediately)
 }
 
+// HonorsDelays reports whether pub is or wraps watermill-sql's delayed publisher, and wraps none
+// that ignores delays.
+func HonorsDelays(pub message.Publisher) bool {
+	isQueue := func(v reflect.Value) bool { return sqlSchemaName(concrete(v)) == "PostgreSQLQueueSchema" }
+	return reaches(pub, isQueue) && !IgnoresDelays(pub)
+}
+
 // ReadsDelays reports whether pub, or the subscriber at its other end, may refuse, skip or delay a
 // message that has no delay metadata, as watermill-sql's delayed Pub/Sub does. It's true unless
 // every publisher that pub leads to is known to ignore the metadata, so a publisher that we fail to

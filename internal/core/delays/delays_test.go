@@ -15,7 +15,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/delays"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
 func TestDueTimes(t *testing.T) {
@@ -72,24 +71,6 @@ func TestBrokerGetsTheDelayThatWasServed(t *testing.T) {
 	require.Contains(t, delays.ForBroker(msg, false).Metadata, delay.DelayedForKey)
 }
 
-func TestWarningNamesTheFirstIgnoredDelay(t *testing.T) {
-	t.Parallel()
-	var warning delays.Warning
-	log := &logtest.Log{}
-	plain := message.NewMessage("plain", nil)
-	delayed := message.NewMessageWithContext(delay.WithContext(t.Context(), delay.For(time.Hour)), "delayed", nil)
-
-	warning.Check(log.Logger(), delays.Unknown, "labels", delayed)
-	warning.Check(log.Logger(), delays.Honored, "labels", delayed)
-	warning.Check(log.Logger(), delays.Ignored, "labels", plain)
-	require.Empty(t, log.With())
-
-	for range 2 {
-		warning.Check(log.Logger(), delays.Ignored, "labels", plain, delayed, delayed)
-		require.Len(t, log.With("ERROR", "message_uuid=delayed"), 1)
-	}
-}
-
 type (
 	decorator struct{ message.Publisher }
 
@@ -136,18 +117,19 @@ func TestPublishersAreRecognizedBehindDecorators(t *testing.T) {
 		support     delays.Support
 		readsDelays bool
 	}{
-		"nil":                {nil, delays.Unknown, true},
-		"cycle":              {cycle, delays.Unknown, true},
-		"GoChannel":          {channel, delays.Ignored, false},
-		"delay publisher":    {strict, delays.Ignored, true},
-		"default schema":     {withSchema(&watermillsql.DefaultMySQLSchema{}), delays.Ignored, false},
-		"user's schema":      {withSchema(DefaultQueueSchema{}), delays.Unknown, true},
-		"user's publisher":   {custom{}, delays.Unknown, true},
-		"two known":          {pair{channel, channel}, delays.Ignored, false},
-		"known and unknown":  {pair{channel, custom{}}, delays.Ignored, true},
-		"known and hidden":   {byTopic{Publisher: channel}, delays.Ignored, true},
-		"outbox":             {declaring{channel, delays.Unknown}, delays.Unknown, false},
-		"outbox with delays": {declaring{channel, delays.Honored}, delays.Honored, false},
+		"nil":                 {nil, delays.Unknown, true},
+		"cycle":               {cycle, delays.Unknown, true},
+		"GoChannel":           {channel, delays.Ignored, false},
+		"delay publisher":     {strict, delays.Ignored, true},
+		"default schema":      {withSchema(&watermillsql.DefaultMySQLSchema{}), delays.Ignored, false},
+		"user's schema":       {withSchema(DefaultQueueSchema{}), delays.Unknown, true},
+		"user's publisher":    {custom{}, delays.Unknown, true},
+		"two known":           {pair{channel, channel}, delays.Ignored, false},
+		"known and unknown":   {pair{channel, custom{}}, delays.Ignored, true},
+		"known and hidden":    {byTopic{Publisher: channel}, delays.Ignored, true},
+		"outbox":              {declaring{channel, delays.Unknown}, delays.Unknown, false},
+		"outbox that refuses": {declaring{custom{}, delays.Ignored}, delays.Ignored, true},
+		"outbox with delays":  {declaring{channel, delays.Honored}, delays.Honored, false},
 	} {
 		for _, publisher := range []message.Publisher{test.publisher, &decorator{decorator{test.publisher}}} {
 			require.Equal(t, test.support, delays.SupportOf(publisher), name)

@@ -15,11 +15,12 @@ import (
 type Support uint8
 
 const (
-	// Unknown means that the publisher may or may not delay messages. An outbox without WithDelays
-	// counts as unknown, since it leaves delays to its own publisher and does its own logging.
+	// Unknown means that the publisher may or may not delay messages. That includes an outbox that
+	// leaves delays to its own publisher.
 	Unknown Support = iota
 
-	// Ignored means that the publisher sends every message immediately.
+	// Ignored means that the publisher sends every message immediately, or is an outbox that
+	// refuses delays.
 	Ignored
 
 	// Honored means that the publisher is an outbox with WithDelays.
@@ -31,9 +32,9 @@ func SupportOf(publisher message.Publisher) Support {
 	declared, isOutbox := compat.PublisherField(publisher, reflect.TypeFor[Support]())
 
 	switch {
-	case isOutbox && declared.Uint() == uint64(Honored):
-		return Honored
-	case !isOutbox && compat.IgnoresDelays(publisher):
+	case isOutbox:
+		return Support(declared.Uint()) //nolint:gosec // The field is a Support.
+	case compat.IgnoresDelays(publisher):
 		return Ignored
 	default:
 		return Unknown

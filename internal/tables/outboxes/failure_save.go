@@ -22,7 +22,8 @@ type Session interface {
 	Exec(ctx context.Context, statement string, args ...any) error
 }
 
-// FailureWriter maintains an outbox's [Failure] on behalf of a forwarder, which has no store.
+// FailureWriter maintains an outbox's [Failure] and its owner on behalf of a forwarder, which has no
+// store.
 type FailureWriter struct {
 	dialect    tables.Dialect
 	statements failureStatements
@@ -47,10 +48,7 @@ func (w FailureWriter) Update(ctx context.Context, s Session, attempt *Attempt) 
 	if err != nil {
 		return false, err
 	}
-
-	box := w.box
-	box.isInStoreSchema = box.schemaPrefix == log.schemaPrefix
-	key := failureKeyPrefix + box.name()
+	key := failureKeyPrefix + w.nameIn(log)
 
 	var saved failureRows
 	err = tables.QueryEach(ctx, s, saved.scan, log.render(w.statements.list), key)
@@ -116,6 +114,13 @@ func (w FailureWriter) findLog(ctx context.Context, s Session) (outbox, error) {
 		log.schemaPrefix = w.box.schemaPrefix
 		return log, nil
 	}
+}
+
+// nameIn returns the outbox's name in the given audit log.
+func (w FailureWriter) nameIn(log outbox) string {
+	box := w.box
+	box.isInStoreSchema = box.schemaPrefix == log.schemaPrefix
+	return box.name()
 }
 
 // currentFailure returns the latest saved failure, or nil if its message isn't waiting anymore.

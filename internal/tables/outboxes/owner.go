@@ -1,0 +1,67 @@
+package outboxes
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// An outbox's owner is stored as a row of the audit log, which needs no migration and which a
+// service's role can already write. This is a storage format:
+//
+//	event_id       ownerKeyPrefix, followed by the outbox's name
+//	id             a constant, so that the primary key allows only one owner
+//	subscriber_id  ownerAction, which no handler has, so that retention never deletes the row
+//	action         ownerAction
+//	changed_by     the service's names, as a JSON array
+const (
+	ownerKeyPrefix = "idempotency: owner of "
+	ownerAction    = "idempotency: outbox owner"
+
+	// maxOwnerNames keeps the names within the size of their column on MySQL.
+	maxOwnerNames = 32
+)
+
+// Owner returns the names of the service that the outbox belongs to. If it has no owner yet, Owner
+// records candidate, unless that's empty. The transaction fails if another service is doing the
+// same. Without a usable audit log, Owner returns [ErrNoFailureTable].
+func (w FailureWriter) Owner(ctx context.Context, s Session, candidate []string) ([]string, error) {
+	owner, err := w.readOrInsertOwner(ctx, s, candidate[:min(len(candidate), maxOwnerNames)])
+
+	// Vitess has no specific error code for a table that's missing from its VSchema.
+	isNotInVSchema := err != nil && strings.Contains(err.Error(), "table "+failureTable+" not found")
+	if isMissing(err) || isDenied(err) || isNotInVSchema {
+		return nil, ErrNoFailureTable
+	}
+	return owner, err
+}
+
+func (w FailureWriter) readOrInsertOwner(ctx context.Context, s Session, candidate []string) ([]string, error) {
+	log, err := w.findLog(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	key := ownerKeyPrefix + w.nameIn(log)
+
+	var owner []string
+	scan := func(row *sql.Rows) error {
+		var encoded []byte
+		if err := row.Scan(&encoded); err != nil {
+			return err
+		}
+		return json.Unmarshal(encoded, &owner)
+	}
+	err = tables.QueryEach(ctx, s, scan, log.render(w.statements.owner), key)
+	if err != nil || len(owner) > 0 || len(candidate) == 0 {
+		return owner, err
+	}
+
+	encoded, err := json.Marshal(candidate)
+	if err != nil {
+		return nil, err
+	}
+	return candidate, s.Exec(ctx, log.render(w.statements.insertOwner), key, string(encoded))
+}
