@@ -1,6 +1,7 @@
 package rabbitmq_test
 
 import (
+	"context"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // TestBrokerGivesUpOnAnEvent deletes an event whose label is not published yet. Another instance publishes it.
@@ -117,6 +119,50 @@ func TestNoRequeueOnNackLosesNothingInAnOutage(t *testing.T) {
 
 	await.Value(t, 1, func() int { return s.Unacked(t, s.Labels) })
 	require.Equal(t, map[string]int{"create-label 1": 1}, s.Effects(t))
+}
+
+// Watermill's own subscriber would drop the event after a nack, so the hold outlasts its limit.
+func TestNoRequeueOnNackHoldsAnEventThroughALongOutage(t *testing.T) {
+	t.Parallel()
+	const maxHold = 10 * time.Millisecond
+
+	for name, wrap := range map[string]func(message.Subscriber) message.Subscriber{
+		"Alone":       func(sub message.Subscriber) message.Subscriber { return sub },
+		"WithParking": func(sub message.Subscriber) message.Subscriber { return parking.Wrap(sub, parking.WithoutOrder()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := shoptest.Setup(t, rabbitmqtest.Classic)
+			queues, ok := s.Broker.(*rabbitmqtest.Rabbit)
+			require.True(t, ok)
+			queues.Config.Consume.NoRequeueOnNack = true
+			require.NoError(t, parking.Migrate(t.Context(), s.Store))
+
+			i := s.NewRouter(t)
+			i.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+				return func(msg *message.Message) ([]*message.Message, error) {
+					s.Network.Down()
+					return next(msg)
+				}
+			})
+			endOutage := func(_ context.Context, r idempotency.Result) {
+				if r.Attempt == 4 || r.Outcome != idempotency.Retried {
+					s.Network.Up()
+				}
+			}
+			idem, err := idempotency.New(s.Store, idempotency.WithSubscriberPrefix(""), shoptest.Quiet,
+				idempotency.WithMaxHold(maxHold), idempotency.WithObservers(endOutage))
+			require.NoError(t, err)
+			idem.Install(i.Router)
+			i.AddHandler("create-label", s.Orders, wrap(s.Subscriber(t, s.Orders)), s.Labels, s.Publisher(t), s.CreateLabel(shoptest.Plan{}))
+			i.Start(t)
+
+			s.Order(t, "1")
+
+			await.Value(t, 1, func() int { return s.Unacked(t, s.Labels) })
+			require.Equal(t, map[string]int{"create-label 1": 1}, s.Effects(t))
+		})
+	}
 }
 
 // RabbitMQ confirms a message for a queue that does not exist, and drops it. The label stays stored until the queue is there.

@@ -62,7 +62,7 @@ func (r *Runner) Try(h *Handler, m *Member) Result {
 
 	// A running handler may have published this message through an in-memory broker. That handler
 	// could be waiting for the message while it holds something that the batch needs.
-	if handlerctx.From(ctx).IsRunning() {
+	if handlerctx.Carried(ctx).IsRunning() {
 		return m.result
 	}
 	if r.Turns.IsOneByOne() {

@@ -59,7 +59,7 @@ func positionOf(ctx context.Context) *position {
 
 	// A message that a handler created may have inherited the key queue of that handler's own
 	// message, and must not use it.
-	if handlerctx.From(ctx) != nil {
+	if handlerctx.Carried(ctx) != nil {
 		return nil
 	}
 	return c.position

@@ -140,14 +140,21 @@ func fieldEquals[T comparable](c config, path string, value T) bool {
 // fieldOrZero returns a copy of the field at path, or the zero value if there is no readable field
 // of type T.
 func fieldOrZero[T any](c config, path string) T {
+	// The configuration of a subscriber that was passed by value has no address.
+	if !c.value.CanAddr() {
+		var zero T
+		return zero
+	}
+	return readField[T](c.lookup(path))
+}
+
+// readField returns a copy of a field that may be private, or the zero value if it isn't a readable
+// field of type T.
+func readField[T any](field reflect.Value) T {
 	var result T
 
-	field := c.lookup(path)
-
-	// A missing field or a map entry has no address, and neither does the configuration of a
-	// subscriber that was passed by value.
-	isAddressable := c.value.CanAddr() && field.CanAddr()
-	if !isAddressable || !field.Type().AssignableTo(reflect.TypeFor[T]()) {
+	// A missing field or a map entry has no address.
+	if !field.CanAddr() || !field.Type().AssignableTo(reflect.TypeFor[T]()) {
 		return result
 	}
 

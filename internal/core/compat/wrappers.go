@@ -1,11 +1,13 @@
 package compat
 
 import (
+	"iter"
 	"maps"
 	"reflect"
 	"slices"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
@@ -33,24 +35,53 @@ var publisherType = reflect.TypeFor[interface {
 // or Subscribe, because the map may change at any other time.
 func SubscriberFields(router *message.Router, isWanted func(field reflect.Value) bool) map[string]reflect.Value {
 	found := make(map[string]reflect.Value)
-
-	routerValue := reflect.ValueOf(router).Elem()
-	for i := range routerValue.NumField() {
-		candidate := routerValue.Field(i)
-		isHandlerMap := candidate.Kind() == reflect.Map && candidate.Type().Key().Kind() == reflect.String
-		if !isHandlerMap {
-			continue
-		}
-
-		for name, handler := range candidate.Seq2() {
-			search := newFieldSearch(reflect.TypeFor[message.Subscriber](), isWanted)
-			field, ok := search.find(handler)
-			if ok {
-				found[name.String()] = field
-			}
+	for name, handler := range handlersOf(router) {
+		search := newFieldSearch(reflect.TypeFor[message.Subscriber](), isWanted)
+		if field, ok := search.find(handler); ok {
+			found[name] = field
 		}
 	}
 	return found
+}
+
+// Publishers returns the publishers of the wanted handlers, by handler name. For a handler that has
+// started to subscribe, that includes the router's decorators. It may be called from the same
+// places as [SubscriberFields].
+func Publishers(router *message.Router, isWanted func(handler string) bool) map[string]message.Publisher {
+	isPublisher := func(field reflect.Value) bool {
+		return field.Type() == reflect.TypeFor[message.Publisher]()
+	}
+
+	found := make(map[string]message.Publisher)
+	for name, handler := range handlersOf(router) {
+		if !isWanted(name) {
+			continue
+		}
+		if field, ok := newFieldSearch(publisherType, isPublisher).find(handler); ok {
+			found[name] = readField[message.Publisher](field)
+		}
+	}
+	return found
+}
+
+// handlersOf yields the entries of the router's private map of handlers.
+func handlersOf(router *message.Router) iter.Seq2[string, reflect.Value] {
+	return func(yield func(string, reflect.Value) bool) {
+		routerValue := reflect.ValueOf(router).Elem()
+		for i := range routerValue.NumField() {
+			candidate := routerValue.Field(i)
+			isHandlerMap := candidate.Kind() == reflect.Map && candidate.Type().Key().Kind() == reflect.String
+			if !isHandlerMap {
+				continue
+			}
+
+			for name, handler := range candidate.Seq2() {
+				if !yield(name.String(), handler) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // HandlerNames returns the names of the handlers that [SubscriberFields] can find, and may be
@@ -65,6 +96,16 @@ func HandlerNames(router *message.Router) []string {
 // publisher do.
 func ReachesGoChannel(pub message.Publisher) bool {
 	return reaches(pub, isGoChannel)
+}
+
+// PreservesContext reports whether sub is or wraps a GoChannel that delivers each message with the
+// context that it was published with.
+func PreservesContext(sub message.Subscriber) bool {
+	search := newFieldSearch(subscriberType, func(field reflect.Value) bool {
+		return field.Type() == reflect.TypeFor[gochannel.Config]()
+	})
+	field, ok := search.find(reflect.ValueOf(sub))
+	return ok && readField[gochannel.Config](field).PreserveContext
 }
 
 // PublisherField returns the first field of the given type in pub, or in a publisher that it wraps.

@@ -93,7 +93,7 @@ func notParkedError(parkErr, cause error) error {
 
 // holdUnparked holds a message that couldn't be parked, and reports whether to try again.
 func (d *delivery) holdUnparked(parkErr, cause error, attempt int) bool {
-	step := d.runner.Policy.AfterParkFailure(&d.history, cause, parked.IsFull(parkErr), attempt, time.Now())
+	step := d.policy().AfterParkFailure(&d.history, cause, parked.IsFull(parkErr), attempt, time.Now())
 	d.reportWait(step, parkErr)
 	return d.waitForRetry(step, parkErr)
 }

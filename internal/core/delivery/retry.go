@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"errors"
+	"math"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -77,7 +78,17 @@ func (d *delivery) nextStep(kind fault.Kind, err error, isSlowDeadlock bool) ret
 		IsDeadlock:     d.result.IsDeadlock,
 		IsSlowDeadlock: isSlowDeadlock,
 	}
-	return d.runner.Policy.Next(&d.history, failure, d.situation(), time.Now())
+	return d.policy().Next(&d.history, failure, d.situation(), time.Now())
+}
+
+// policy returns the retry policy, without a limit on the hold if a nack would drop the event. Parked
+// events and nested handlers don't go back to the broker, so their limit stays.
+func (d *delivery) policy() retry.Policy {
+	policy := d.runner.Policy
+	if d.arrival.IsDroppedOnNack() && !d.parker.IsRetry() && d.caller == nil {
+		policy.MaxHold = math.MaxInt64
+	}
+	return policy
 }
 
 // situation describes the current state of the delivery to the retry policy.

@@ -121,7 +121,7 @@ func (d *delivery) isCalledBy(outer *handlerctx.Context) bool {
 // hasHandlerContext reports whether the message carries the context of any protected handler,
 // whether or not that handler is the direct caller.
 func (d *delivery) hasHandlerContext() bool {
-	return handlerctx.From(d.Ctx) != nil
+	return handlerctx.Carried(d.Ctx) != nil
 }
 
 // tearDown tells the optional features that the middleware is about to return.

@@ -56,6 +56,22 @@ func KeepOnNack(ctx context.Context) {
 	}
 }
 
+// nacksDroppedKey marks the context of a subscription that drops every nacked message. Package
+// settings sets it, and [Arrival.IsDroppedOnNack] reads it. It can't be an argument, because only
+// the wrapper next to the broker's subscriber can see its settings.
+type nacksDroppedKey struct{}
+
+// WithNacksDropped returns the context for a subscription that drops every nacked message.
+func WithNacksDropped(ctx context.Context) context.Context {
+	return context.WithValue(ctx, nacksDroppedKey{}, true)
+}
+
+// IsDroppedOnNack reports whether the broker is known to drop or dead-letter the message after a
+// nack, whatever the reason for it.
+func (a *Arrival) IsDroppedOnNack() bool {
+	return a.Ctx.Value(nacksDroppedKey{}) != nil
+}
+
 // Slot is the unit of a subscriber's concurrency limit that a message occupies. The methods of a
 // nil Slot do nothing.
 type Slot contract.SlotFunc

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
@@ -78,6 +79,9 @@ type Subscription interface {
 
 	// HonorsDelays reports whether the handler's publisher is an outbox that delays messages.
 	HonorsDelays() bool
+
+	// PreservesContext reports whether messages arrive with the context that they were published with.
+	PreservesContext() bool
 }
 
 // arrivalKey finds a message's *[Arrival]. [Receive] sets it, and [Received], [IsSameArrival] and
@@ -107,10 +111,12 @@ func Receive(ctx context.Context, subscription Subscription, shutdown Shutdown, 
 	a.Shutdown = shutdown
 	a.Pause = pause.From(ctx)
 
-	// watermill-redisstream redelivers a copy that has no context, so fall back to the
-	// subscription's cancellation while keeping the message's values.
-	if a.Ctx.Done() == nil {
-		a.Ctx = splitContext{values: a.Ctx, Context: ctx}
+	// Fall back to the subscription's cancellation if the broker has given the message none, as for
+	// the copy that watermill-redisstream redelivers. The end of a publisher's context doesn't mean
+	// that the broker wants the message back, and every redelivery would have that context too.
+	isPublishersContext := subscription.PreservesContext() || handlerctx.Carried(a.Ctx) != nil
+	if isPublishersContext || a.Ctx.Done() == nil {
+		a.Ctx = splitContext{values: context.WithoutCancel(a.Ctx), Context: ctx}
 	}
 
 	a.outerCtx = context.WithValue(context.WithoutCancel(a.Ctx), arrivalKey{}, a)
@@ -127,6 +133,11 @@ func RestoreArrival(msg *message.Message) *Arrival {
 
 	if a := Received(msg.Context()); a != nil {
 		return a
+	}
+
+	// The handler that published the message has finished, which is no reason to give it back.
+	if ctx := msg.Context(); handlerctx.IsInherited(ctx) && ctx.Err() != nil {
+		msg.SetContext(context.WithoutCancel(ctx))
 	}
 	return newArrival(msg)
 }

@@ -80,12 +80,16 @@ func (a *installedAttempt) withTimeout() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(a.ctx, a.timeout)
 }
 
-// end cancels all of the attempt's contexts.
+// end cancels the attempt's contexts, as the broker is about to do to the message's. A broker that
+// preserves contexts doesn't, and may have passed the handler's context on to the next handler.
 func (a *installedAttempt) end() {
 	a.cancelHandler()
 	a.cancelClaim()
 	a.stopWatching()
-	a.cancel()
+
+	if !a.deadlines.arrival.Subscription.PreservesContext() {
+		a.cancel()
+	}
 }
 
 // cancelIfRecalled cancels the attempt if the broker already wants the message back. We can't leave

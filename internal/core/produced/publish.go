@@ -82,7 +82,7 @@ func (t *Tracker) sendWithRetries(from Source, send func() error) (err error) {
 	began := time.Now()
 	for attempt := 1; ; attempt++ {
 		from.Watch.Measure(from.Arrival.Ctx, fault.ReasonPublisher, nil, func() {
-			err = send()
+			err = fault.Usable(send())
 		})
 		if err == nil {
 			return nil

@@ -41,7 +41,7 @@ type recovery struct {
 	*Tracker
 
 	neighbors    Neighbors
-	publisher    message.Publisher
+	publish      func(messages []*message.Message) error
 	source       origin
 	publishTopic string
 	closing      <-chan struct{}
@@ -73,14 +73,14 @@ type origin struct {
 func (t *Tracker) Recover(
 	ctx context.Context,
 	subscriberID string,
-	publisher message.Publisher,
+	publish func(messages []*message.Message) error,
 	neighbors Neighbors,
 	closing <-chan struct{},
 ) (stop func()) {
 	r := &recovery{
 		Tracker:      t,
 		neighbors:    neighbors,
-		publisher:    publisher,
+		publish:      publish,
 		source:       origin{subscriberID: subscriberID, topic: message.SubscribeTopicFromCtx(ctx)},
 		publishTopic: message.PublishTopicFromCtx(ctx),
 		closing:      closing,
@@ -243,7 +243,7 @@ func (r *recovery) publishTracked(record *event.Record) error {
 
 	err := fault.Guard(func() error {
 		stripTopic(record.Produced)
-		return r.publisher.Publish(r.publishTopic, record.Produced...)
+		return r.publish(record.Produced)
 	})
 	if err != nil {
 		placeholder.Nack()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 )
 
 // Handler describes the handler that is subscribing. An unprotected handler has no SubscriberID and
@@ -49,6 +50,10 @@ func Check(ctx context.Context, handler Handler, sub message.Subscriber, topic s
 
 	if handler.isProtected() {
 		r.logUnsafeSettings(found)
+	}
+
+	if found.DropsNacked {
+		ctx = inbound.WithNacksDropped(ctx)
 	}
 
 	competitor := r.register(ctx)
@@ -96,7 +101,7 @@ func (r *reader) logUnsafeSettings(s compat.Settings) {
 		r.log("the subscriber has NoRequeueOnNack enabled; unless the queue has a dead-letter exchange, "+
 			"add parking.Wrap or a PoisonQueue for failed events and then turn the setting off "+
 			"(see docs/guides/rabbitmq.md#keep-an-existing-dead-letter-exchange)",
-			errors.New("RabbitMQ will drop or dead-letter healthy events that are nacked during a shutdown or outage"))
+			errors.New("RabbitMQ will drop or dead-letter healthy events that the subscriber nacks during a shutdown"))
 	}
 
 	if s.HasTransientQueue {
