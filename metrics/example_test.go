@@ -37,7 +37,7 @@ func Example() {
 
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 	check(err)
-	idem.Install(router, "shipping")
+	idem.Install(router)
 	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, watermill.NopLogger{})
 	router.AddConsumerHandler("shipping", "orders", broker, func(*message.Message) error { return nil })
 	go func() { check(router.Run(context.Background())) }()

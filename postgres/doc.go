@@ -4,7 +4,7 @@
 //	pool, err := pgxpool.New(ctx, url)
 //	store, err := postgres.Open(ctx, pool)
 //	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix("shipping."))
-//	idem.Install(router, "create-label")
+//	idem.Install(router)
 //
 // [Open] creates the library's tables alongside yours, in the first schema on the search path. To
 // create them with your own migration tool, use [WriteMigrations] and [New], and grant your service

@@ -205,7 +205,7 @@ func TestInstall(t *testing.T) {
 		err := r.Run(t.Context())
 
 		require.ErrorIs(t, err, idempotency.ErrSetup)
-		require.ErrorContains(t, err, `two idempotency middlewares are installed on handler "capture-payment", so one middleware's options would be ignored; in each Install call, list only the handlers that the middleware should protect`)
+		require.ErrorContains(t, err, `two idempotency middlewares are installed on handler "capture-payment", so one middleware's options would be ignored; exclude the handler from one of them with WithHandlers, or list each one's handlers in its Install call`)
 		require.NotContains(t, err.Error(), "create-label")
 	})
 

@@ -38,7 +38,8 @@ jobs:
             command: .ci/run --no-parts
           - name: oldest-go
             image: golang:1.25-bookworm
-            command: make test-all PARTS=modules
+            # Sarama needs a newer Go, which only kafkamessage downloads.
+            command: GOTOOLCHAIN=auto make test-all PARTS=modules
           - name: release
             image: golang:bookworm
             # A first push has no previous commit, and that of a forced push may be gone.

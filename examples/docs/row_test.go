@@ -191,7 +191,7 @@ func (r *reader) takeOff() {
 	r.exec("alter table label add check (order_id like 'O-%') not valid")
 
 	r.replace("if err := pay(", `if _, err := captureAtProvider(msg.Context(), "payment.capture/"+order, Payment{}); err != nil { return err }`)
-	r.replace(`idem.Install(router, "make-label")`, "")
+	r.code = regexp.MustCompile(`idem\.Install\(router(, "make-label")?\)`).ReplaceAllString(r.code, "")
 	r.replace("byOrder := ", "")
 	r.code = strings.Replace(r.code, "parking.Wrap(subscriber, byOrder)", "subscriber", 1)
 	r.isProtected = false

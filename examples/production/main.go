@@ -78,7 +78,7 @@ func run() error {
 		return err
 	}
 	router := message.NewDefaultRouter(logger)
-	idem.Install(router, "create-label")
+	idem.Install(router)
 
 	// 3. Publish through the outbox.
 	brokerPublisher, err := newKafkaPublisher(brokers, logger)
