@@ -79,6 +79,8 @@ var (
 	nextHandler = toggle("next-handler").onlyIf(setup.sendsMessages)
 	// The broker's publisher encrypts each message in place.
 	encrypts = toggle("encrypting-publisher").onlyIf(setup.sendsMessages)
+	// A publisher decorator on the router encrypts the returned messages instead.
+	decorates = toggle("encrypting-decorator").onlyIf(func(s setup) bool { return s.has(encrypts) && s.has(returns) })
 	// Other middleware fails after the handler has committed and returned its messages.
 	failingMiddleware = choice("failing-middleware", off, "on", "on").onlyIf(having(returns))
 	// The handlers are added after router.Run, each with middleware of its own.

@@ -99,7 +99,7 @@ func (p publisher) Publish(topic string, msgs ...*message.Message) error {
 		return errors.New("no queue is bound to the topic")
 	}
 	way := kind(topic)
-	if p.has(encrypts) && (way == returned || way == forwarded) {
+	if p.has(encrypts) && (way == returned && !p.has(decorates) || way == forwarded) {
 		for _, msg := range msgs {
 			encrypt(msg)
 		}

@@ -44,6 +44,14 @@ func (r *run) start() *instance {
 	ctx, cancel := context.WithCancel(in.alive)
 	in.cancel, in.idem = cancel, must(idempotency.New(in.store, in.options()...))
 	router := must(message.NewRouter(message.RouterConfig{}, watermill.NopLogger{}))
+	if in.has(decorates) {
+		router.AddPublisherDecorators(message.MessageTransformPublisherDecorator(func(msg *message.Message) {
+			if kind(message.PublishTopicFromCtx(msg.Context())) == returned {
+				in.use(decorates)
+				encrypt(msg)
+			}
+		}))
+	}
 	if in.choosesHandlers() {
 		in.idem.Install(router)
 	} else {
