@@ -90,6 +90,10 @@ type Result struct {
 	// queue.
 	IsParked bool
 
+	// IsFinalFailure reports whether the event failed for good and its [OnFinalFailure] callback has
+	// committed, in which case it won't be retried or reach a dead-letter queue.
+	IsFinalFailure bool
+
 	// Produced is the number of returned messages handed to the router for publishing.
 	Produced int
 

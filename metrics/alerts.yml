@@ -53,46 +53,6 @@ groups:
       and subscriber:idempotency_finished:increase5m > 0
       # Carry that sample forward for as long as the handler is paused.
       or last_over_time(subscriber:idempotency_finished:was_busy[1d]) and subscriber:idempotency_paused:seconds
-  - record: subscriber:idempotency_commits:increase5m
-    expr: |-
-      sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_phase_seconds_count{phase="commit"}[5m]) unless last_over_time(idempotency_phase_seconds_count{phase="commit"}[5m] offset 5m)
-        or increase(idempotency_phase_seconds_count{phase="commit"}[5m])
-      )
-  - record: subscriber:idempotency_commits:increase1h
-    expr: |-
-      sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_phase_seconds_count{phase="commit"}[1h]) unless last_over_time(idempotency_phase_seconds_count{phase="commit"}[1h] offset 1h)
-        or increase(idempotency_phase_seconds_count{phase="commit"}[1h])
-      )
-  - record: subscriber:idempotency_final_failures:increase5m
-    expr: |-
-      # A final failure is a failed attempt that commits, so take the smaller of those two counts.
-      clamp_min(subscriber:idempotency_commits:increase5m - sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_attempts_total{outcome="processed"}[5m]) unless last_over_time(idempotency_attempts_total{outcome="processed"}[5m] offset 5m)
-        or increase(idempotency_attempts_total{outcome="processed"}[5m])
-      ), 0) < sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_attempts_total{outcome="failed"}[5m]) unless last_over_time(idempotency_attempts_total{outcome="failed"}[5m] offset 5m)
-        or increase(idempotency_attempts_total{outcome="failed"}[5m])
-      )
-      or sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_attempts_total{outcome="failed"}[5m]) unless last_over_time(idempotency_attempts_total{outcome="failed"}[5m] offset 5m)
-        or increase(idempotency_attempts_total{outcome="failed"}[5m])
-      )
-  - record: subscriber:idempotency_final_failures:increase1h
-    expr: |-
-      # A final failure is a failed attempt that commits, so take the smaller of those two counts.
-      clamp_min(subscriber:idempotency_commits:increase1h - sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_attempts_total{outcome="processed"}[1h]) unless last_over_time(idempotency_attempts_total{outcome="processed"}[1h] offset 1h)
-        or increase(idempotency_attempts_total{outcome="processed"}[1h])
-      ), 0) < sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_attempts_total{outcome="failed"}[1h]) unless last_over_time(idempotency_attempts_total{outcome="failed"}[1h] offset 1h)
-        or increase(idempotency_attempts_total{outcome="failed"}[1h])
-      )
-      or sum by (cluster, namespace, job, subscriber) (
-        last_over_time(idempotency_attempts_total{outcome="failed"}[1h]) unless last_over_time(idempotency_attempts_total{outcome="failed"}[1h] offset 1h)
-        or increase(idempotency_attempts_total{outcome="failed"}[1h])
-      )
   - alert: IdempotencyQuiet
     expr: |-
       last_over_time(subscriber:idempotency_finished:was_busy[1d]) == 1
@@ -152,8 +112,20 @@ groups:
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydeadletter
   - alert: IdempotencyFinalFailures
     expr: |-
-      subscriber:idempotency_final_failures:increase5m > 5 + subscriber:idempotency_commits:increase5m / 10
-      or subscriber:idempotency_final_failures:increase1h > 5 + subscriber:idempotency_commits:increase1h / 10
+      sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_final_failures_total[5m]) unless last_over_time(idempotency_final_failures_total[5m] offset 5m)
+        or increase(idempotency_final_failures_total[5m])
+      ) > (50 + sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_attempts_total{outcome="processed"}[5m]) unless last_over_time(idempotency_attempts_total{outcome="processed"}[5m] offset 5m)
+        or increase(idempotency_attempts_total{outcome="processed"}[5m])
+      )) / 9
+      or sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_final_failures_total[1h]) unless last_over_time(idempotency_final_failures_total[1h] offset 1h)
+        or increase(idempotency_final_failures_total[1h])
+      ) > (50 + sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_attempts_total{outcome="processed"}[1h]) unless last_over_time(idempotency_attempts_total{outcome="processed"}[1h] offset 1h)
+        or increase(idempotency_attempts_total{outcome="processed"}[1h])
+      )) / 9
     for: 1m
     labels:
       severity: critical

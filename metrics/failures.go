@@ -31,60 +31,25 @@ const (
 //
 // An outer Retry middleware or a redelivery can still process such an event, and the failure has
 // then "healed". Once all of a handler's failures have healed, the idempotency_failures_healed
-// gauge resolves the dead-letter alert. Parked events aren't tracked, because they mustn't keep
-// that alert firing.
+// gauge resolves the dead-letter alert. Parked events and final failures aren't tracked, because
+// they mustn't keep that alert firing.
 type recentFailures struct {
-	mu       sync.Mutex           // guards the fields below
+	mu       sync.Mutex           // guards failedAt
 	failedAt map[string]time.Time // keyed by event ID
-
-	// unconfirmed has the IDs of failed events that got as far as a commit. Nearly all of them are
-	// final failures, whose callbacks committed a claim, so one counts only after a lookup has
-	// failed to find it. Otherwise, a steady trickle of declined orders would never appear to heal.
-	unconfirmed []string
 }
 
-// add records a failure. canLookUp says whether the store can tell that an event has a claim.
-func (f *recentFailures) add(r idempotency.Result, canLookUp bool) {
+func (f *recentFailures) add(r idempotency.Result) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	switch {
-	case r.Outcome == idempotency.Refused || errors.Is(r.Err, idempotency.ErrTxEnded):
-		// A refused or partly committed event needs attention even if it has a claim.
-		f.addLocked(unhealableID)
-	case r.CommitDuration > 0 && canLookUp && len(f.unconfirmed) < maxFailures:
-		f.unconfirmed = append(f.unconfirmed, r.Key.EventID)
-	default:
-		f.addLocked(r.Key.EventID)
-	}
-}
+	// A refused or partly committed event needs attention even if it has a claim.
+	cannotHeal := r.Outcome == idempotency.Refused || errors.Is(r.Err, idempotency.ErrTxEnded)
 
-func (f *recentFailures) addLocked(eventID string) {
-	if len(f.failedAt) >= maxFailures {
+	eventID := r.Key.EventID
+	if cannotHeal || len(f.failedAt) >= maxFailures {
 		eventID = unhealableID
 	}
 	f.failedAt[eventID] = time.Now()
-}
-
-// confirm looks up the unconfirmed failures, and leaves the rest for later once ctx ends.
-func (f *recentFailures) confirm(ctx context.Context, hasClaim func(eventID string) bool) {
-	f.mu.Lock()
-	eventIDs := slices.Clone(f.unconfirmed)
-	f.mu.Unlock()
-
-	for _, eventID := range eventIDs {
-		isHealed := hasClaim(eventID)
-		if ctx.Err() != nil {
-			return
-		}
-
-		f.mu.Lock()
-		f.unconfirmed = slices.DeleteFunc(f.unconfirmed, func(id string) bool { return id == eventID })
-		if !isHealed {
-			f.addLocked(eventID)
-		}
-		f.mu.Unlock()
-	}
 }
 
 func (f *recentFailures) remove(eventID string) {
@@ -131,19 +96,14 @@ func (m *Metrics) removeHealedFailures(ctx context.Context) {
 	}
 
 	for handler, series := range m.allSeries {
-		hasClaim := func(eventID string) bool {
-			claim, err := store.Lookup(ctx, idempotency.Key{SubscriberID: handler.subscriberID, EventID: eventID})
-			return err == nil && claim != nil
-		}
-
 		for _, eventID := range series.failures.pruneAndList() {
-			if !hasClaim(eventID) {
+			claim, err := store.Lookup(ctx, idempotency.Key{SubscriberID: handler.subscriberID, EventID: eventID})
+			if err != nil || claim == nil {
 				// One unhealed failure makes the handler's gauge 0, so there's no need to check the
 				// others.
 				break
 			}
 			series.failures.remove(eventID)
 		}
-		series.failures.confirm(ctx, hasClaim)
 	}
 }

@@ -27,7 +27,7 @@ func scrape(t *testing.T, m *metrics.Metrics) map[string]int {
 	values := make(map[string]int)
 	for _, family := range families {
 		for _, metric := range family.GetMetric() {
-			values[family.GetName()] += int(metric.GetGauge().GetValue())
+			values[family.GetName()] += int(metric.GetGauge().GetValue() + metric.GetCounter().GetValue())
 			if family.GetName() == "idempotency_attempts_total" {
 				values[metric.GetLabel()[0].GetValue()] += int(metric.GetCounter().GetValue())
 			}
@@ -93,46 +93,20 @@ func TestFailuresHeal(t *testing.T) {
 	}
 }
 
-// An event that fails between a scrape's lookups and its report must not look like a dead letter if its callback has committed.
-func TestFailureThatReachedItsCommit(t *testing.T) {
+// A rejected commit may become a dead letter, and a final failure never does.
+func TestOnlyCommittedCallbacksAreFinalFailures(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
-		failed, claimed, healed int
-		hidesLookup             bool
-	}{
-		"IsFinal":             {failed: 1, claimed: 1, healed: 1},
-		"IsOneOfManyFinal":    {failed: 1000, claimed: 1000, healed: 1},
-		"FollowsManyFinal":    {failed: 1001, claimed: 1000},
-		"WasRejected":         {failed: 3, claimed: 2},
-		"AllWereRejected":     {failed: 1500},
-		"CannotBeToldFromOne": {failed: 1, claimed: 1, hidesLookup: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			synctest.Test(t, func(t *testing.T) {
-				store := idempotencytest.NewMemStore()
-				m := metrics.New(store, 0)
-				if c.hidesLookup {
-					m = metrics.New(struct{ metrics.Store }{store}, 0)
-				}
-				scrape(t, m)
+	for isFinal, want := range map[bool]int{true: 1, false: 0} {
+		m := metrics.New(idempotencytest.NewMemStore(), 0)
 
-				for i := range c.failed {
-					key := idempotency.Key{SubscriberID: "shipping", EventID: strconv.Itoa(i)}
-					if i < c.claimed {
-						tx, _, err := store.Claim(t.Context(), idempotency.Claim{Key: key})
-						require.NoError(t, err)
-						require.NoError(t, tx.Commit(t.Context(), nil))
-					}
-					m.Observe(t.Context(), idempotency.Result{Outcome: idempotency.Failed, Key: key, Err: errCarrier, CommitDuration: 1})
-				}
-
-				// This scrape gets its database results from the cache.
-				require.GreaterOrEqual(t, scrape(t, m)["idempotency_failures_healed"], c.healed)
-				<-time.After(time.Minute)
-				require.Equal(t, c.healed, scrape(t, m)["idempotency_failures_healed"])
-			})
+		m.Observe(t.Context(), idempotency.Result{
+			Outcome: idempotency.Failed, Key: processed.Key, Err: errCarrier, CommitDuration: 1, IsFinalFailure: isFinal,
 		})
+
+		values := scrape(t, m)
+		require.Equal(t, 1, values["failed"])
+		require.Equal(t, want, values["idempotency_final_failures_total"])
+		require.Equal(t, want, values["idempotency_failures_healed"])
 	}
 }
 

@@ -32,6 +32,9 @@ func (m *Metrics) Observe(_ context.Context, r idempotency.Result) {
 	if r.IsDeadlock {
 		series.deadlocks.Inc()
 	}
+	if r.IsFinalFailure {
+		series.finalFailures.Inc()
+	}
 
 	if r.Outcome == idempotency.Retried {
 		m.waiting.add(r)
@@ -47,9 +50,9 @@ func (m *Metrics) recordOutcome(series *handlerSeries, r idempotency.Result) {
 		return
 	}
 
-	if r.Outcome == idempotency.Failed || r.Outcome == idempotency.Refused {
-		_, canLookUp := unwrapStore[idempotency.Operator](m.store)
-		series.failures.add(r, canLookUp)
+	hasFailed := r.Outcome == idempotency.Failed || r.Outcome == idempotency.Refused
+	if hasFailed && !r.IsFinalFailure {
+		series.failures.add(r)
 	}
 	series.outcomes[r.Outcome].Inc()
 }
@@ -82,6 +85,7 @@ type handlerSeries struct {
 	commitPhase   prometheus.Observer
 	duplicateAges prometheus.Observer
 	deadlocks     prometheus.Counter
+	finalFailures prometheus.Counter
 	failures      recentFailures
 
 	// batchSizes creates its series on the first call, since most handlers don't process batches.
@@ -104,6 +108,7 @@ func (m *Metrics) newSeries(key handlerKey) *handlerSeries {
 		commitPhase:   m.phases.WithLabelValues(key.subscriberID, "commit"),
 		duplicateAges: m.duplicateAges.WithLabelValues(key.subscriberID),
 		deadlocks:     m.deadlocks.WithLabelValues(key.subscriberID),
+		finalFailures: m.finalFailures.WithLabelValues(key.subscriberID),
 		failures:      recentFailures{failedAt: make(map[string]time.Time)},
 		batchSizes: sync.OnceValue(func() prometheus.Observer {
 			return m.batchSizes.WithLabelValues(key.subscriberID)

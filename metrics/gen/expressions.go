@@ -70,8 +70,15 @@ unless ` + wasPaused("10m")
 // hasFlood matches handlers whose final failures exceed 5 plus a tenth of their events. The 5 keeps a
 // run of bad luck in light traffic from paging anyone, and the longer period is for handlers that get
 // fewer than six events in the shorter one. Package operator applies the same rule to the audit log.
-const hasFlood = finalFailures + `5m > 5 + ` + commits + `5m / 10
-or ` + finalFailures + `1h > 5 + ` + commits + `1h / 10`
+var hasFlood = floodWithin("5m") + "\nor " + floodWithin("1h")
+
+const finalFailures = "idempotency_final_failures_total"
+
+// floodWithin solves failed > 5 + (failed + processed) / 10 for failed.
+func floodWithin(period string) string {
+	processed := growthBySubscriber(`idempotency_attempts_total{outcome="processed"}`, period)
+	return growthBySubscriber(finalFailures, period) + " > (50 + " + processed + ") / 9"
+}
 
 // hasParkedMany matches handlers from when they start parking many events until those events are
 // gone. Its halves need no parentheses, because "and" binds more tightly than "or".

@@ -81,12 +81,11 @@ var panels = []panel{
 		alert: deadLetterAlert,
 	},
 	{
-		title: "Final failures",
-		unit:  "short",
-		query: finalFailures + "5m",
-		description: "Events that failed for good and ran their `OnFinalFailure` callbacks in the last 5 minutes. " +
-			"Requires the recording rules in alerts.yml.",
-		alert: finalFailuresAlert,
+		title:       "Final failures",
+		unit:        "short",
+		query:       growthBySubscriber(finalFailures, "5m"),
+		description: "Events that failed for good and ran their `OnFinalFailure` callbacks in the last 5 minutes.",
+		alert:       finalFailuresAlert,
 	},
 	{
 		title: "Events waiting for an unavailable service",

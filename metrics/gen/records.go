@@ -50,16 +50,6 @@ const (
 	pausedFor = "subscriber:idempotency_paused:seconds"
 )
 
-// Recorded series for the IdempotencyFinalFailures alert. Each name is completed with a period, such
-// as "5m".
-const (
-	// commits counts the attempts that got as far as their commit.
-	commits = "subscriber:idempotency_commits:increase"
-
-	// finalFailures counts the events that OnFinalFailure callbacks have finished.
-	finalFailures = "subscriber:idempotency_final_failures:increase"
-)
-
 // recentMinutes is the window that newlyParkedEvents and recentAttempts must share. It also appears
 // in their names.
 const recentMinutes = 4
@@ -135,32 +125,6 @@ and ` + finishedEvents + ` > 0
 # Carry that sample forward for as long as the handler is paused.
 or last_over_time(` + wasBusy + `[1d]) and ` + pausedFor,
 	},
-
-	commitsRule("5m"),
-	commitsRule("1h"),
-	finalFailuresRule("5m"),
-	finalFailuresRule("1h"),
-}
-
-func commitsRule(period string) recordingRule {
-	return recordingRule{
-		name:  commits + period,
-		query: growthBySubscriber(`idempotency_phase_seconds_count{phase="commit"}`, period),
-	}
-}
-
-// finalFailuresRule takes the smaller of two counts that both include the final failures. Failed
-// attempts also include dead letters and whatever Watermill's Retry goes on to retry, which never
-// reach a commit. Commits without a processed event also include those that the database rejected.
-func finalFailuresRule(period string) recordingRule {
-	failed := growthBySubscriber(`idempotency_attempts_total{outcome="failed"}`, period)
-	processed := growthBySubscriber(`idempotency_attempts_total{outcome="processed"}`, period)
-
-	return recordingRule{
-		name: finalFailures + period,
-		query: "# A final failure is a failed attempt that commits, so take the smaller of those two counts.\n" +
-			"clamp_min(" + commits + period + " - " + processed + ", 0) < " + failed + "\nor " + failed,
-	}
 }
 
 // parkedEventsRule returns a rule that counts the parked events whose waits_for label matches a

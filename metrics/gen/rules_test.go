@@ -22,12 +22,12 @@ type scenario struct {
 }
 
 // outcomes returns the series of one instance of a handler.
-func outcomes(instance, processed, failed, committed string) map[string]string {
+func outcomes(instance, processed, failed, final string) map[string]string {
 	labels := `job="shop", subscriber="shipping", instance="` + instance + `"`
 	return map[string]string{
 		`idempotency_attempts_total{` + labels + `, outcome="processed"}`: processed,
 		`idempotency_attempts_total{` + labels + `, outcome="failed"}`:    failed,
-		`idempotency_phase_seconds_count{` + labels + `, phase="commit"}`: committed,
+		`idempotency_final_failures_total{` + labels + `}`:                final,
 	}
 }
 
@@ -42,20 +42,22 @@ var rules = map[string]struct {
 		labels:  map[string]string{"subscriber": "shipping"},
 		summary: "shop: many events have failed for good in handler shipping",
 		fires: []scenario{
-			{"HalfOfTheEventsFail", "73m", outcomes("a", "0+600x70 42300+300x10", "0x70 300+300x10", "0+600x81")},
+			{"HalfOfTheEventsFail", "73m", outcomes("a", "0+600x70 42300+300x10", "0x70 300+300x10", "0x70 300+300x10")},
 			{"AllFailBeforeTheFirstScrape", "3m", outcomes("a", "_ _ 0x5", "_ _ 1000x5", "_ _ 1000x5")},
 			{"NewInstanceFailsAfterABusyOne", "74m", merge(
-				outcomes("old", "0+600x70 stale", "0x70 stale", "0+600x70 stale"),
-				outcomes("new", "_x70 300+300x10", "_x70 300+300x10", "_x70 600+600x10"))},
+				outcomes("old", "0+600x70 stale", "0x70 stale", "0x70 stale"),
+				outcomes("new", "_x70 300+300x10", "_x70 300+300x10", "_x70 300+300x10"))},
 			{"InstanceHasBeenRolledBack", "5m", outcomes("a", "0 0 stale", "0 100 stale", "0 100 stale")},
-			{"InstanceHasBeenRolledBackInPlace", "73m", outcomes("a", "0+60x70 0 0+60x5", "0x70 100 0x5", "0+60x70 100 0+60x5")},
+			{"InstanceHasBeenRolledBackInPlace", "73m", outcomes("a", "0+60x70 0 0+60x5", "0x70 100 0x5", "0x70 100 0x5")},
 			{"RareEventsAllFail", "32m", outcomes("a", "0x32", "1x4 2x4 3x4 4x4 5x4 6x7", "1x4 2x4 3x4 4x4 5x4 6x7")},
 		},
 		isQuiet: []scenario{
 			{"FiveFailInARow", "3m", outcomes("a", "0x5", "5x5", "5x5")},
-			{"OneInTwentyIsDeclined", "70m", outcomes("a", "0+570x70", "0+30x70", "0+600x70")},
-			{"RetrySucceedsOnItsSecondAttempt", "10m", outcomes("a", "0+600x10", "0+600x10", "0+600x10")},
-			{"RejectedCommitsAreRetried", "10m", outcomes("a", "0+600x10", "0x10", "0+900x10")},
+			{"OneInTwentyIsDeclined", "70m", outcomes("a", "0+570x70", "0+30x70", "0+30x70")},
+			{"RetrySucceedsOnItsSecondAttempt", "10m", outcomes("a", "0+600x10", "0+600x10", "0x10")},
+			{"CommitsAreRejectedWithoutACallback", "4m", merge(outcomes("a", "0 20x5", "0 11x5", "0x6"), map[string]string{
+				`idempotency_phase_seconds_count{job="shop", subscriber="shipping", instance="a", phase="commit"}`: "0 31x5",
+			})},
 			{"FloodEndedAnHourAgo", "63m", outcomes("a", "0x70", "0 1000x70", "0 1000x70")},
 		},
 	},

@@ -118,7 +118,7 @@ func (s *simulation) run(handler string, traffic profile) {
 				for outcome, n := range map[string]int{"processed": c.processed, "duplicate": c.duplicate, "parked": c.parked, "failed": c.failed} {
 					s.set(m, n, `attempts_total{instance=%q, subscriber=%q, outcome=%q}`, name, handler, outcome)
 				}
-				s.set(m, c.processed+c.failed, `phase_seconds_count{instance=%q, subscriber=%q, phase="commit"}`, name, handler)
+				s.set(m, c.failed, `final_failures_total{instance=%q, subscriber=%q}`, name, handler)
 				s.set(m, 1, `failures_healed{instance=%q, subscriber=%q}`, name, handler)
 			}
 		}
@@ -178,6 +178,6 @@ func TestHealthyWeek(t *testing.T) {
 		// The week would prove nothing unless the rules saw its busy handlers and its bad events.
 		check(`max by (subscriber) (max_over_time(`+wasBusy+`[1d])) == 1`, `{subscriber="smooth"}`, `{subscriber="office"}`),
 		check(`max(max_over_time(`+newlyFailedEvents+`{name="rare"}[7d])) >= bool 3`, `{}`),
-		check(`max(max_over_time(`+finalFailures+`5m[7d])) >= bool 10`, `{}`),
+		check(`max(max_over_time(increase(`+finalFailures+`[5m])[7d:2m])) >= bool 10`, `{}`),
 	})
 }
