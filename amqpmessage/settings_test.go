@@ -204,12 +204,13 @@ func TestAllowUnroutedDropsOnlyEventsWithoutAQueue(t *testing.T) {
 	config.Exchange.AutoDeleted = true
 	strict, event := newPublisher(t, config), message.NewMessage("1", nil)
 
-	require.NoError(t, amqpmessage.AllowUnrouted(strict).Publish(q.name, event))
+	require.Panics(t, func() { amqpmessage.AllowUnrouted(strict) })
+	require.ErrorContains(t, amqpmessage.AllowUnrouted(strict, "").Publish(q.name, event), "AllowUnrouted")
 	require.NoError(t, amqpmessage.AllowUnrouted(strict, q.name).Publish(q.name, event))
 	require.ErrorContains(t, amqpmessage.AllowUnrouted(strict, "other").Publish(q.name, event), "AllowUnrouted")
 
 	require.NoError(t, q.QueueBind(q.name, "", q.name, false, nil))
-	require.ErrorContains(t, amqpmessage.AllowUnrouted(strict).Publish(q.name, event, event), "full")
+	require.ErrorContains(t, amqpmessage.AllowUnrouted(strict, q.name).Publish(q.name, event, event), "full")
 	q.awaitReady(1)
 }
 

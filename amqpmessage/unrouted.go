@@ -12,7 +12,7 @@ import (
 type lenient struct {
 	message.Publisher
 
-	// topics lists the topics whose messages may go unrouted. If it's empty, all of them may.
+	// topics lists the topics whose messages may go unrouted.
 	topics []string
 }
 
@@ -20,19 +20,21 @@ type lenient struct {
 // no subscriber. If a message on one of the given topics isn't routed to any queue, RabbitMQ drops
 // it and Publish succeeds.
 //
-// If you don't list any topics, unrouted messages are allowed on every topic. When a PoisonQueue
-// uses the publisher, directly or through the outbox, always list the topics and leave out the
-// dead-letter topic. Otherwise, dead letters are silently lost if their queue is missing.
+// Leave out your dead-letter topics, or dead letters are silently lost if their queue is missing.
+// AllowUnrouted panics if you don't list any topics.
 //
 // The returned publisher is safe for concurrent use. Closing it closes the wrapped publisher.
 func AllowUnrouted(publisher message.Publisher, topics ...string) message.Publisher {
+	if len(topics) == 0 {
+		panic("amqpmessage: AllowUnrouted needs the topics that may have no subscriber; " +
+			`list them, as in AllowUnrouted(publisher, "labels"), and leave out your dead-letter topics`)
+	}
 	return &lenient{Publisher: publisher, topics: slices.Clone(topics)}
 }
 
 // Publish implements [message.Publisher].
 func (p *lenient) Publish(topic string, messages ...*message.Message) error {
-	allowsUnrouted := len(p.topics) == 0 || slices.Contains(p.topics, topic)
-	if !allowsUnrouted {
+	if !slices.Contains(p.topics, topic) {
 		return p.Publisher.Publish(topic, messages...)
 	}
 

@@ -33,10 +33,10 @@ var delayIgnoringPublishers = map[string]func(t *testing.T, topic string) messag
 		require.NoError(t, subscriber.Close())
 		return broker
 	},
-	"AllowUnrouted": func(t *testing.T, _ string) message.Publisher {
+	"AllowUnrouted": func(t *testing.T, topic string) message.Publisher {
 		t.Helper()
 		servers.Address(t, servers.RabbitMQ)
-		return amqpmessage.AllowUnrouted(newPublisher(t, "rabbitmq"))
+		return amqpmessage.AllowUnrouted(newPublisher(t, "rabbitmq"), topic)
 	},
 }
 

@@ -62,7 +62,7 @@ func TestShutdownForwardsNothingThroughAllowUnrouted(t *testing.T) {
 	db := stdlib.OpenDBFromPool(s.pool)
 	defer func() { require.NoError(t, db.Close()) }()
 
-	endWithAMessage(t, s, db, amqpmessage.AllowUnrouted(newPublisher(t, "rabbitmq")))
+	endWithAMessage(t, s, db, amqpmessage.AllowUnrouted(newPublisher(t, "rabbitmq"), s.topic))
 
 	require.Len(t, s.log.With("shutting down with unsent messages", "messages=1"), 1)
 }
