@@ -52,8 +52,7 @@ type Subscriber struct {
 //
 // RabbitMQ preserves order only while a queue has one consumer, and a rolling deployment has two,
 // so declare the queue with x-single-active-consumer. A consumer timeout can also reorder messages,
-// so make it cover your longest outage. Set x-consumer-timeout in Queue.Arguments for a new quorum
-// queue, or use a consumer-timeout policy for an existing queue.
+// so give the queue a consumer-timeout policy that covers your longest outage.
 //
 // By default, a failed message is retried every 100 ms without returning to the queue, so the
 // queue's delivery limit never stops the retries. Use package parking or a PoisonQueue, or a
@@ -111,7 +110,6 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 		return nil, fmt.Errorf("amqpmessage: subscribe to %q: %w", topic, err)
 	}
 
-	sub.logIgnoredConsumerTimeout()
 	sub.checkBinding(ctx)
 	announceCapacity(ctx, s, s.concurrency)
 	unregister := sub.registerQueue(ctx)

@@ -237,27 +237,6 @@ func TestConsumerTimeoutsKeepMessagesInOrder(t *testing.T) {
 	}
 }
 
-func TestIgnoredConsumerTimeoutIsLogged(t *testing.T) {
-	t.Parallel()
-	for _, isOnQueue := range []bool{false, true} {
-		arguments := amqp091.Table{"x-queue-type": "quorum"}
-		if isOnQueue {
-			arguments["x-consumer-timeout"] = 86_400_000
-		}
-		q := newQueue(t, arguments)
-		q.config.Consume.Arguments = amqp091.Table{"x-consumer-timeout": 86_400_000}
-		var log logText
-		subscriber, err := amqpmessage.ParallelByKey(q.config, 1, keyOf, watermill.NewSlogLogger(log.logger()))
-		require.NoError(t, err)
-
-		_, err = subscriber.Subscribe(t.Context(), q.name)
-
-		require.NoError(t, errors.Join(err, subscriber.Close()))
-		isIgnored := !isOnQueue && !q.forgivesNacks() // Both changed in RabbitMQ 4.3.
-		require.Equal(t, isIgnored, strings.Contains(log.String(), "ignores x-consumer-timeout"), log.String())
-	}
-}
-
 // After a consumer timeout, a standby gets the messages while the subscriber is still closing its channel.
 func TestMessagesAreLostAsSoonAsTheConsumerIsCancelled(t *testing.T) {
 	t.Parallel()

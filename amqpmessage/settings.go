@@ -76,19 +76,6 @@ func logSettingsThatLoseMessages(config amqp.Config, logger watermill.LoggerAdap
 	}
 }
 
-// logIgnoredConsumerTimeout logs a consumer timeout that the server accepts but doesn't apply. It
-// isn't an error, because the queue may have a policy, which clients can't see.
-func (s *subscription) logIgnoredConsumerTimeout() {
-	const argument = "x-consumer-timeout"
-	isOnlyOnConsumer := s.config.Consume.Arguments[argument] != nil && s.config.Queue.Arguments[argument] == nil
-
-	if isOnlyOnConsumer && !s.connection.serverIsAtLeast(4, 3) {
-		s.logger.Info("RabbitMQ before 4.3 ignores x-consumer-timeout in Consume.Arguments, "+
-			"so a long outage can dead-letter healthy messages; give the queue a consumer-timeout policy "+
-			"if it has none (see docs/guides/rabbitmq.md#existing-queues)", s.logFields)
-	}
-}
-
 // hasCustomQos reports whether the user has changed Consume.Qos. A prefetch count of one doesn't
 // count, since watermill-amqp's config constructors set it.
 func hasCustomQos(config amqp.Config) bool {

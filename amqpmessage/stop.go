@@ -43,7 +43,8 @@ func (c *consumer) interruptionCause() error {
 
 	return errors.New("RabbitMQ canceled the consumer; " +
 		"check whether the queue was deleted or the consumer timeout expired; " +
-		"if it was a timeout, raise it, since timeouts can let a standby consumer process messages out of order " +
+		"if it was a timeout, raise it with a consumer-timeout policy, or in Consume.Arguments " +
+		"if the queue has x-consumer-timeout, since timeouts can let a standby consumer process messages out of order " +
 		"(see docs/reference/subscribers.md#consumer-timeout)")
 }
 

@@ -27,8 +27,7 @@ func Example() {
 	config := amqp.NewDurableQueueConfig(os.Getenv("IDEMPOTENCY_AMQP_URL"))
 	config.Queue.Arguments = amqp091.Table{
 		"x-queue-type":              "quorum",
-		"x-single-active-consumer":  true,       // keeps the order while old and new instances overlap
-		"x-consumer-timeout":        86_400_000, // one day, since a timeout can reorder messages
+		"x-single-active-consumer":  true, // keeps the order while old and new instances overlap
 		"x-dead-letter-exchange":    "",
 		"x-dead-letter-routing-key": topic + ".dead",
 	}

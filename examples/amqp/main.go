@@ -1,9 +1,13 @@
 // Command amqp runs the shipping service on RabbitMQ.
+//
+// In production, also give the queue a consumer-timeout policy, as in docs/guides/rabbitmq.md.
 package main
 
 import (
 	"errors"
 	"os"
+	"strconv"
+	"strings"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
@@ -26,8 +30,7 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	config := amqp.NewDurableQueueConfig(os.Getenv("IDEMPOTENCY_AMQP_URL"))
 	config.Queue.Arguments = amqp091.Table{
 		"x-queue-type":              "quorum",
-		"x-single-active-consumer":  true,       // keeps the order while old and new instances overlap
-		"x-consumer-timeout":        86_400_000, // one day, since a timeout can reorder messages
+		"x-single-active-consumer":  true, // keeps the order while old and new instances overlap
 		"x-dead-letter-exchange":    "",
 		"x-dead-letter-routing-key": topic + ".dead",
 	}
@@ -37,7 +40,7 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 
 	// Declare both queues up front, since publishing to a missing queue fails.
 	deadLetterErr := declareQueue(forDeadLetters(config), topic+".dead")
-	topicErr := declareOrReuseQueue(&config, topic)
+	topicErr := declareQueue(config, topic)
 	if err := errors.Join(deadLetterErr, topicErr); err != nil {
 		return nil, nil, err
 	}
@@ -66,20 +69,6 @@ func forDeadLetters(config amqp.Config) amqp.Config {
 	return config
 }
 
-// declareOrReuseQueue declares the topic's queue. If RabbitMQ refuses because the queue exists
-// without x-consumer-timeout, it moves that argument to the consumer's settings in config.
-func declareOrReuseQueue(config *amqp.Config, topic string) error {
-	err := declareQueue(*config, topic)
-	var refusal *amqp091.Error
-	if !errors.As(err, &refusal) || refusal.Code != amqp091.PreconditionFailed {
-		return err
-	}
-
-	config.Consume.Arguments = amqp091.Table{"x-consumer-timeout": config.Queue.Arguments["x-consumer-timeout"]}
-	delete(config.Queue.Arguments, "x-consumer-timeout")
-	return declareQueue(*config, topic)
-}
-
 func declareQueue(config amqp.Config, topic string) error {
 	subscriber, err := amqp.NewSubscriber(config, watermill.NopLogger{})
 	if err != nil {
@@ -87,5 +76,14 @@ func declareQueue(config amqp.Config, topic string) error {
 	}
 	defer func() { _ = subscriber.Close() }()
 
+	err = subscriber.SubscribeInitialize(topic)
+	if err == nil || !strings.Contains(err.Error(), "'x-consumer-timeout'") {
+		return err
+	}
+
+	// The queue was created with a timeout argument, which RabbitMQ 4.3 makes every client repeat.
+	_, current, _ := strings.Cut(err.Error(), "current is the value '")
+	current, _, _ = strings.Cut(current, "'")
+	config.Queue.Arguments["x-consumer-timeout"], _ = strconv.ParseInt(current, 10, 64)
 	return subscriber.SubscribeInitialize(topic)
 }

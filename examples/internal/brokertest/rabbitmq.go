@@ -46,8 +46,8 @@ func WithChannel(t *testing.T, use func(*amqp091.Channel)) {
 	use(channel)
 }
 
-// CheckConsumerTimeout checks that connect creates its queue with a consumer timeout, and that it
-// can subscribe to an existing queue with or without one. Only RabbitMQ 4.3 and later compare that
+// CheckConsumerTimeout checks that connect creates its queue without a timeout argument, and that
+// it can subscribe to an existing queue with or without one. Only RabbitMQ 4.3 and later compare that
 // argument when a queue is declared again.
 func CheckConsumerTimeout(t *testing.T, connect shipping.Connect) {
 	t.Helper()
@@ -56,7 +56,6 @@ func CheckConsumerTimeout(t *testing.T, connect shipping.Connect) {
 	arguments := amqp091.Table{
 		"x-queue-type":              "quorum",
 		"x-single-active-consumer":  true,
-		"x-consumer-timeout":        86_400_000,
 		"x-dead-letter-exchange":    "",
 		"x-dead-letter-routing-key": topic + ".dead",
 	}
@@ -75,10 +74,12 @@ func CheckConsumerTimeout(t *testing.T, connect shipping.Connect) {
 	WithChannel(t, declare)
 	subscribe()
 
-	DeleteQueues(t, topic)
-	delete(arguments, "x-consumer-timeout")
-	WithChannel(t, declare)
-	subscribe()
+	for _, timeout := range []int64{86_400_000, 3_600_000} {
+		DeleteQueues(t, topic)
+		arguments["x-consumer-timeout"] = timeout
+		WithChannel(t, declare)
+		subscribe()
+	}
 }
 
 // CheckKeepsDeadLetters puts a message into an empty queue, and looks at it more often than RabbitMQ's default limit allows.
