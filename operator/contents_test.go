@@ -69,7 +69,7 @@ func TestCommandHidesAllContents(t *testing.T) {
 	for _, line := range []string{
 		"status", "status --json", "event O-1", "event payment.capture/O-2", "event payment.capture/O-1 --json", "event order/1 --json",
 		"parked 1", "outbox idempotency_outbox --json", "group --json billing " + parked.GroupOf("no rate"),
-		"executed payment.capture O-1 1", "executed payment.capture O-2 1 --yes", "correct billing 1 " + file,
+		"executed payment.capture O-1 1", "executed payment.capture O-2 1", "correct billing 1 " + file,
 	} {
 		require.Regexp(t, secret, run(line, ""), line)
 		require.NotRegexp(t, secret, run(line+" --no-payloads", ""), line)

@@ -40,16 +40,16 @@ func WithLogger(store Store, l watermill.LoggerAdapter) Store {
 
 // Authorise identifies the user behind a request and reports whether they can make changes and see
 // payloads. The user's name is recorded with each change. Returning false doesn't deny access: the
-// user can still view the rest of the web UI.
+// user can still view the web UI as with [WithoutPayloads].
 type Authorise func(r *http.Request) (user string, ok bool)
 
 // Handler returns the web UI, which you can mount at any path. It has no login and shows event IDs
-// and errors to every visitor, so put it behind the same authentication as your other internal
-// tools.
+// and operation keys to every visitor, so put it behind the same authentication as your other
+// internal tools.
 //
-// Only users accepted by authorise can make changes or see message payloads, metadata, and call
-// requests and responses. If authorise is nil, nobody can. Use [WithoutPayloads] to hide that data
-// even from users who can make changes, or [WithCorrections] to let them edit parked payloads.
+// Only users accepted by authorise can make changes or see payloads and error messages. If
+// authorise is nil, nobody can. Use [WithoutPayloads] to hide that data even from users who can
+// make changes, or [WithCorrections] to let them edit parked payloads.
 // Every change is logged and recorded with the user's name.
 //
 // The UI rejects cross-site changes, so a reverse proxy must forward the Host header or set
@@ -67,9 +67,12 @@ func Handler(store Store, authorise Authorise) http.Handler {
 	return web.New(backend.NewReader(store), change.NewWriter(store), authorise)
 }
 
-// WithoutPayloads wraps a [Handler] to hide message payloads, metadata, and call requests and
-// responses from all users. Use it if your messages or calls contain personal data. Event IDs,
-// ordering keys, operation keys and errors remain visible.
+// WithoutPayloads wraps a [Handler] to hide message payloads, metadata, ordering keys, and call
+// requests and responses from all users. Use it if your messages or calls contain personal data.
+//
+// An error message can quote a payload, so users see only the kind of error, such as a timeout or a
+// unique constraint violation, and can't search the messages. Event IDs and operation keys remain
+// visible.
 func WithoutPayloads(page http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx := context.WithValue(r.Context(), web.WithoutPayloads, true)

@@ -69,10 +69,10 @@ func TestOutboxAdviceFitsTheCause(t *testing.T) {
 			withBlockedOutbox(t, "labels", func(t *testing.T, s *site) {
 				s.Exec(t, test.change)
 
-				page := serve(t, operator.WithoutPayloads(operator.Handler(s.Store, nil)), http.MethodGet, "")
+				page := serve(t, operator.Handler(s.Store, anybody), http.MethodGet, "")
 
 				for headline, text := range map[string]string{
-					"1 thing needs you":         s.run(t, "status", "--no-payloads"),
+					"1 thing needs you":         s.run(t, "status"),
 					"1 problem needs attention": html.UnescapeString(page),
 				} {
 					require.Regexp(t, "(?s)"+headline+".*"+test.want, text)
@@ -115,7 +115,7 @@ func TestOutboxErrorIsShownAsText(t *testing.T) {
 	t.Parallel()
 	withBlockedOutbox(t, "<img src=x>$(id)\x1b[2J\u202e\nNothing here", func(t *testing.T, s *site) {
 		status := s.run(t, "status")
-		page := serve(t, operator.Handler(s.Store, nil), http.MethodGet, "")
+		page := serve(t, operator.Handler(s.Store, anybody), http.MethodGet, "")
 
 		for _, text := range []string{status, s.run(t, "status", "--json"), page} {
 			require.Contains(t, text, "no queue for ")

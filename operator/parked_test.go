@@ -109,8 +109,8 @@ func TestPayloadsAreProtected(t *testing.T) {
 	require.Less(t, len(body), 50<<10)
 
 	_, body = request(t, http.MethodGet, s.URL+"?event=order/1", http.Header{"X-Guest": {"1"}})
-	require.Contains(t, body, "no rate for O-1")
-	require.NotRegexp(t, `Bergen|Kari|\?do=`, body)
+	require.Contains(t, body, "handler error")
+	require.NotRegexp(t, `Bergen|Kari|O-1|\?do=`, body)
 
 	s.Exec(t, `update idempotency_call set answer = '"receipt"'`)
 	hidden := operator.WithoutPayloads(operator.Handler(s.Store, anybody))

@@ -41,6 +41,14 @@ type Operator interface {
 	// Errors returns up to limit distinct errors of the events that a [Group.Token] selects.
 	Errors(ctx context.Context, token string, limit int) (Errors, error)
 
+	// SearchIDs is like List with a [Query.Search], but matches only event IDs, names and subscriber
+	// IDs, so its result says nothing about a message's content.
+	SearchIDs(ctx context.Context, text string, limit int) ([]Summary, error)
+
+	// GroupOf returns the group of the event with a row ID. It returns "" if that event is gone, or
+	// joined its group after a [Group.Token] with the given revision was issued.
+	GroupOf(ctx context.Context, id, revision int64) (string, error)
+
 	// Progress counts the events that were parked under name before since, which is the
 	// [Progress.Now] of an earlier call.
 	Progress(ctx context.Context, name string, since int64) (Progress, error)

@@ -23,10 +23,30 @@ const selectSummaries = `select id, name, subscriber_id, event_id, {selectBytes 
 
 // List implements [parked.Operator].
 func (t *Table) List(ctx context.Context, q parked.Query) ([]parked.Summary, error) {
-	where := newListFilter(q)
+	return t.list(ctx, newListFilter(q), q.Limit)
+}
 
+// SearchIDs implements [parked.Operator].
+func (t *Table) SearchIDs(ctx context.Context, text string, limit int) ([]parked.Summary, error) {
+	where := newListFilter(parked.Query{})
+	where.andMatchesAny(text, idSearches)
+	return t.list(ctx, where, limit)
+}
+
+// Each of these conditions takes the search text as its only argument.
+var (
+	idSearches = []string{"{textContains event_id}", "{textContains name}", "{textContains subscriber_id}"}
+
+	contentSearches = []string{
+		"{bytesContain event_key}",
+		"{bytesContain error}",
+		"{textToBytes error_group} = ? and " + isHead,
+	}
+)
+
+func (t *Table) list(ctx context.Context, where listFilter, limit int) ([]parked.Summary, error) {
 	query := selectSummaries + where.condition + " order by id limit ?"
-	args := slices.Concat([]any{maxTextBytes, maxTextBytes}, where.args, []any{pageSize(q.Limit)})
+	args := slices.Concat([]any{maxTextBytes, maxTextBytes}, where.args, []any{pageSize(limit)})
 	return queryForOperator(ctx, t, scanSummary, query, args...)
 }
 
@@ -57,7 +77,7 @@ func newListFilter(q parked.Query) listFilter {
 		filter.and("{textToBytes event_id} = ?", []byte(q.EventID))
 	}
 	if q.Search != "" {
-		filter.andMatchesSearch(q.Search)
+		filter.andMatchesAny(q.Search, slices.Concat(idSearches, contentSearches))
 	}
 
 	if q.SameKeyAs != 0 {
@@ -72,16 +92,7 @@ func (f *listFilter) and(condition string, args ...any) {
 	f.args = append(f.args, args...)
 }
 
-func (f *listFilter) andMatchesSearch(search string) {
-	// Each alternative takes the search text as its only argument.
-	alternatives := []string{
-		"{textContains event_id}",
-		"{textContains name}",
-		"{textContains subscriber_id}",
-		"{bytesContain event_key}",
-		"{bytesContain error}",
-		"{textToBytes error_group} = ? and " + isHead,
-	}
+func (f *listFilter) andMatchesAny(search string, alternatives []string) {
 	args := slices.Repeat([]any{[]byte(search)}, len(alternatives))
 	f.and(strings.Join(alternatives, " or "), args...)
 }

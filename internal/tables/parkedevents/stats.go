@@ -88,6 +88,18 @@ func scanGroup(rows *sql.Rows, g *parked.Group) error {
 	return nil
 }
 
+// GroupOf implements [parked.Operator].
+func (t *Table) GroupOf(ctx context.Context, id, revision int64) (string, error) {
+	const query = "select error_group from {schema}idempotency_parked where id = ? and joined <= ? and " + isHead +
+		" limit 1"
+
+	groups, err := queryForOperator(ctx, t, tables.ScanValue[string], query, id, revision)
+	if len(groups) == 0 {
+		return "", err
+	}
+	return groups[0], err
+}
+
 // selectErrors returns the error of each event in a group. It takes the name, group and revision of
 // a [groupToken].
 const selectErrors = "select {selectBytes error} " + fromHeads + " and error_group = ? and joined <= ? {noLimit}"

@@ -13,6 +13,7 @@ import (
 type ParkingTable struct {
 	parkingQueries
 	internalQueries
+	Privacy
 }
 
 // parkingQueries are those of [parking.Table].
@@ -27,6 +28,8 @@ type parkingQueries interface {
 type internalQueries interface {
 	Names(ctx context.Context) ([]parked.Name, error)
 	Errors(ctx context.Context, token string, limit int) (parked.Errors, error)
+	SearchIDs(ctx context.Context, text string, limit int) ([]parked.Summary, error)
+	GroupOf(ctx context.Context, id, revision int64) (string, error)
 	Progress(ctx context.Context, name string, since int64) (parked.Progress, error)
 }
 
@@ -39,7 +42,7 @@ func (r Reader) Parking() (ParkingTable, error) {
 
 	// TableOf has found the same store.
 	parkingStore, _ := stores.Find[parked.Store](r.store)
-	return ParkingTable{parkingQueries: table, internalQueries: parkingStore.ParkingTable()}, nil
+	return ParkingTable{parkingQueries: table, internalQueries: parkingStore.ParkingTable(), Privacy: r.Privacy}, nil
 }
 
 // QueryParking runs query on the store's parking table. Parking is optional, so it isn't an error

@@ -23,8 +23,20 @@ const AllShards = ""
 // Reader is the read-only side of a store.
 type Reader struct {
 	storeQueries
+	Privacy
 
 	store idempotency.Operator
+}
+
+// Privacy says what package report has to keep from the user. The zero value hides nothing.
+type Privacy struct {
+	// HidesPayloads also covers what may quote a payload or confirm a guess at it: error messages,
+	// ordering keys and fingerprints.
+	HidesPayloads bool
+
+	// HidesGroupIDs is for users who can't query the database themselves. A group's ID is a hash of
+	// an error message, so it too can confirm a guess.
+	HidesGroupIDs bool
 }
 
 type storeQueries interface {

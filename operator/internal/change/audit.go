@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -139,6 +140,11 @@ func (w Writer) Log(ctx context.Context, user string, req Request, err error, de
 		level = slog.LevelError
 	}
 
+	// The rest of this error may name the fields of a response.
+	if errors.Is(err, ErrBadAnswer) {
+		err = fmt.Errorf("%w was rejected", ErrBadAnswer)
+	}
+
 	// "of" is the handler, call or outbox that the target belongs to, as in the web UI's URLs.
 	args := []any{"user", user, "action", req.ActionName, "of", req.Owner, "id", req.ID}
 	if err != nil {
@@ -155,9 +161,6 @@ func (w Writer) Log(ctx context.Context, user string, req Request, err error, de
 // LogDetails returns the key-value pairs that describe the change to [Writer.Log].
 func (c *Change) LogDetails() []any {
 	var args []any
-	if c.NeedsAnswer {
-		args = append(args, "answer", c.Answer, "previous_answer", string(c.Call.Answer))
-	}
 	if c.Parked != nil {
 		args = append(args, "event_id", c.Parked.EventID)
 	}

@@ -100,6 +100,11 @@ func prepareCall(ctx context.Context, store backend.Reader, c *Change) error {
 	found.Waiting = report.Filter(failed, func(f report.Failure) bool { return f.Call == found.String() })
 	c.Call = &found
 
+	// The change's version is a hash of the answer, which could confirm a guess.
+	if store.HidesPayloads && found.Answer != nil {
+		found.Answer = json.RawMessage(`"` + report.HiddenText + `"`)
+	}
+
 	if found.IsUnderWay {
 		return fmt.Errorf("%w: this call may still be in progress; try again in a minute", ErrRefused)
 	}
@@ -148,7 +153,13 @@ func (c *Change) AnswerProblem() string {
 	if !c.NeedsAnswer || c.Call.Example == nil {
 		return ""
 	}
-	return fieldMismatch(answer, c.Call.Example)
+
+	// The names of a response's fields are data if they're the keys of a map.
+	mismatch := fieldMismatch(answer, c.Call.Example)
+	if mismatch != "" && c.reader.HidesPayloads {
+		return "doesn't have the same fields as the responses to other calls with this name"
+	}
+	return mismatch
 }
 
 // fieldMismatch describes how the fields of two JSON documents differ, or returns "".

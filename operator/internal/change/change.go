@@ -16,7 +16,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
-	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/operator/internal/report"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -44,12 +43,9 @@ var (
 		"if it wraps another store, give it an Unwrap method", ErrRefused)
 )
 
-// The CLI and the web UI match these two with [errors.Is], to show the form again or to hide the
-// stored answer. Each begins a sentence that [Change.checkConfirmation] completes.
-var (
-	ErrBadAnswer       = fmt.Errorf("%w, because the response", ErrRefused)
-	ErrAlreadyAnswered = fmt.Errorf("%w: the call already has", ErrRefused)
-)
+// ErrBadAnswer makes the web UI show its form again. It begins a sentence that
+// [Change.checkConfirmation] completes.
+var ErrBadAnswer = fmt.Errorf("%w, because the response", ErrRefused)
 
 // Store is the same as operator.Store.
 type Store interface {
@@ -60,6 +56,9 @@ type Store interface {
 // Writer holds the store that changes are made to. Only this package can get at the store, so a
 // front end can write only by executing a change that it has prepared.
 type Writer struct {
+	// Privacy applies to what [Prepare] loads.
+	Privacy backend.Privacy
+
 	store Store
 }
 
@@ -122,6 +121,9 @@ type Change struct {
 
 	// store is set by [Prepare], so a change that skipped it can't write.
 	store Store
+
+	// reader has the user's [backend.Privacy].
+	reader backend.Reader
 }
 
 // Execution records how far a change got, for the log and the notice that follow it.
@@ -160,9 +162,11 @@ func Prepare(ctx context.Context, w Writer, req Request) (*Change, error) {
 		return nil, ErrNothingToChange
 	}
 
-	c := &Change{Request: req, Action: Actions[req.ActionName], store: w.store}
+	c := &Change{Request: req, Action: Actions[req.ActionName], store: w.store, reader: backend.NewReader(w.store)}
+	c.reader.Privacy = w.Privacy
+
 	err := backend.WithTimeout(ctx, changeTimeout, func(ctx context.Context) error {
-		return c.prepare(ctx, backend.NewReader(w.store), c)
+		return c.prepare(ctx, c.reader, c)
 	})
 	if err != nil {
 		return nil, err
@@ -213,8 +217,8 @@ func (c *Change) checkConfirmation(confirmed Confirmation) error {
 
 	replacesAnswer := c.Call != nil && c.Call.Answer != nil
 	if replacesAnswer && seen == "" {
-		return fmt.Errorf("%w the response %s; to replace it, confirm the change when prompted (--yes isn't enough)",
-			ErrAlreadyAnswered, display.Line(string(c.Call.Answer)))
+		return fmt.Errorf("%w: the call already has a response; "+
+			"to replace it, confirm the change when prompted (--yes isn't enough)", ErrRefused)
 	}
 
 	if seen != "" && seen != c.Version() {

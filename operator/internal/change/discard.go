@@ -75,9 +75,7 @@ func prepareDiscardGroup(ctx context.Context, store backend.Reader, c *Change) e
 }
 
 func applyDiscardGroup(ctx context.Context, store Store, c *Change) (bool, error) {
-	return c.updateParked(store, func(table *parking.Table) (int64, error) {
-		return table.DiscardGroup(ctx, c.Execution.token)
-	})
+	return c.updateParkedGroup(ctx, store, (*parking.Table).DiscardGroup)
 }
 
 func prepareDiscardKey(ctx context.Context, store backend.Reader, c *Change) error {

@@ -67,6 +67,22 @@ func (c *Change) updateParked(store Store, update func(table *parking.Table) (in
 	return c.Execution.Events > 0, err
 }
 
+// updateParkedGroup is [Change.updateParked] for the events that the confirmed token selects.
+func (c *Change) updateParkedGroup(
+	ctx context.Context, store Store, update func(*parking.Table, context.Context, string) (int64, error),
+) (bool, error) {
+	token, err := backend.QueryParking(c.reader, func(table backend.ParkingTable) (string, error) {
+		return report.ResolveToken(ctx, table, c.Execution.token)
+	})
+	if err != nil || token == "" {
+		return false, err
+	}
+
+	return c.updateParked(store, func(table *parking.Table) (int64, error) {
+		return update(table, ctx, token)
+	})
+}
+
 // internalTable gives access to the methods that [parking.Table] doesn't export. The caller must
 // already know that the store supports parking.
 func internalTable(store Store) parked.Table {

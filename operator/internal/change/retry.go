@@ -89,9 +89,7 @@ func applyRetryGroup(ctx context.Context, store Store, c *Change) (bool, error) 
 		return false, err
 	}
 
-	return c.updateParked(store, func(table *parking.Table) (int64, error) {
-		return table.RetryGroup(ctx, c.Execution.token)
-	})
+	return c.updateParkedGroup(ctx, store, (*parking.Table).RetryGroup)
 }
 
 func prepareRetryAll(ctx context.Context, store backend.Reader, c *Change) error {

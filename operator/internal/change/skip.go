@@ -215,7 +215,7 @@ func claimAsSkipped(ctx context.Context, store Store, c *Change) (bool, error) {
 	recheckCtx, cancelRecheck := context.WithTimeout(ctx, skipRecheckTimeout)
 	defer cancelRecheck()
 
-	newlyParked, _ := listParkedUnder(recheckCtx, backend.NewReader(store), c.claimKey())
+	newlyParked, _ := listParkedUnder(recheckCtx, c.reader, c.claimKey())
 	if len(newlyParked) > 0 {
 		return false, tx.Rollback(ctx)
 	}

@@ -3,7 +3,6 @@ package cli
 import (
 	"bufio"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/user"
@@ -125,7 +124,7 @@ func (c *cli) executeAndReport(ctx context.Context, prepared *change.Change, con
 
 	// A bulk change can fail partway through, and what it did until then still has to be reported.
 	if err == nil || prepared.Execution.Events > 0 {
-		c.writer.Log(ctx, osUserName(), prepared.Request, err, c.printable(prepared).LogDetails()...)
+		c.writer.Log(ctx, osUserName(), prepared.Request, err, prepared.LogDetails()...)
 		c.reportChange(ctx, prepared)
 	}
 	return err
@@ -139,14 +138,7 @@ func (c *cli) execute(ctx context.Context, prepared *change.Change, confirmed ch
 
 	confirmed.User = osUserName()
 	confirmed.SkipTimeout = cliSkipTimeout
-	err := prepared.Execute(ctx, confirmed)
-
-	// This error quotes the stored answer, which has to stay hidden.
-	if c.flags.noPayloads && errors.Is(err, change.ErrAlreadyAnswered) {
-		return fmt.Errorf("%w a response; to replace it, confirm the change when prompted (--yes isn't enough)",
-			change.ErrAlreadyAnswered)
-	}
-	return err
+	return prepared.Execute(ctx, confirmed)
 }
 
 // scheduleRestartHint tells the user what to do if a skip doesn't finish promptly. The hint is

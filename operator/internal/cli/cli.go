@@ -32,6 +32,9 @@ func Run(
 		return runHelp(out, words[1:])
 	}
 
+	store.HidesPayloads = flags.noPayloads
+	writer.Privacy = store.Privacy
+
 	c := &cli{printer: printer{out: out}, store: store, writer: writer, in: in, flags: flags}
 	return c.run(ctx, words[0], words[1:])
 }
@@ -105,15 +108,14 @@ func (c *cli) dispatchChange(ctx context.Context, command string, args []string)
 		return err
 	}
 
-	// An empty --since still selects runForgetSince, which refuses it as an invalid time. Anywhere
-	// else, only a nonempty value is refused.
+	// An empty --since still selects runForgetSince, which refuses it as an invalid time.
 	if c.flags.forgetsSince(command, args) {
 		if c.flags.finalFailures {
 			return c.runForgetFinalFailures(ctx, req.Owner)
 		}
 		return c.runForgetSince(ctx, req.Owner)
 	}
-	if c.flags.since != "" {
+	if c.flags.hasSince {
 		return errMisplacedSince
 	}
 

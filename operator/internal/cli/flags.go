@@ -22,9 +22,8 @@ type cliFlags struct {
 	topic         string
 	savePath      string
 
-	// hasToken and hasSince are true even if the flag's value is empty, as happens when a script
-	// passes an unset variable.
-	hasToken bool
+	// hasSince is true even if the flag's value is empty, as happens when a script passes an unset
+	// variable.
 	hasSince bool
 }
 
@@ -74,9 +73,10 @@ func newFlagSet(flags *cliFlags) *flag.FlagSet {
 	set.BoolVar(&flags.noPayloads, "no-payloads", false, "")
 	set.BoolVar(&flags.finalFailures, "final-failures", false, "")
 	set.Func("token", "", func(value string) error {
-		flags.token = value
-		flags.hasToken = true
-		return nil
+		if value == "" {
+			return errors.New(`the token is empty; get one from "idempotency group" or "idempotency parked"`)
+		}
+		return setOnce(&flags.token)(value)
 	})
 	set.Func("since", "", func(value string) error {
 		flags.since = value
@@ -115,12 +115,6 @@ func (f cliFlags) checkToken(command string) error {
 	if f.token != "" && !acceptsToken {
 		return fmt.Errorf("%w; --token needs --yes, "+
 			"and only works with retry-group, discard-group, dismiss-group and discard-key", change.ErrRefused)
-	}
-
-	// For a group, an empty token is documented to select all the current members.
-	isEmpty := f.hasToken && f.token == ""
-	if isEmpty && command == change.DiscardKeyName {
-		return fmt.Errorf(`%w; the token is empty, so run "idempotency parked ID" to get one`, change.ErrRefused)
 	}
 	return nil
 }

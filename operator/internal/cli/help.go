@@ -68,7 +68,7 @@ const helpText = helpLegend + `  Inspect:
   --token TOKEN                   with --yes, change only the events covered by a token from "group" or "parked"
   --save FILE                     with --topic, first save the messages to a new file as JSON
   --exact                         make "correct" use FILE as is, without checking its encoding or line endings
-  --no-payloads                   hide message payloads, metadata, and call requests and responses
+  --no-payloads                   hide payloads, metadata, call requests and responses, and errors' details
   --                              stop parsing flags, so you can pass an ID that starts with a dash
 
   Add --help to any command for details and an example.

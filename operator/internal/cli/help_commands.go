@@ -57,7 +57,7 @@ const (
 	topicFlagHelp         = "--topic TOPIC   the exact name of the topic"
 	saveFlagHelp          = "--save FILE     with --topic, first save the messages to a new file as JSON"
 	exactFlagHelp         = "--exact         use FILE as is, without checking its encoding or line endings"
-	noPayloadsFlagHelp    = "--no-payloads   hide message payloads, metadata, and call requests and responses"
+	noPayloadsFlagHelp    = "--no-payloads   hide payloads, metadata, call requests and responses, and errors' details"
 )
 
 // commandHelps has an entry for each of the [readCommands] and [change.Actions].

@@ -95,7 +95,7 @@ func (t *textTable) addRow(cells ...string) {
 	t.rows = append(t.rows, strings.Join(cells, "\t"))
 }
 
-// printable returns a change as the CLI may print and log it. With --no-payloads, that's a redacted
+// printable returns a change as the CLI may print it. With --no-payloads, that's a redacted
 // copy, since executing the change still needs the original.
 func (c *cli) printable(original *change.Change) *change.Change {
 	if !c.flags.noPayloads {

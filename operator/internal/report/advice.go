@@ -218,6 +218,10 @@ func RetryAllWarning(stats parking.Stats) string {
 
 // CopyCommand returns the command that prints the group's events with their payloads.
 func (g ParkedGroup) CopyCommand() string {
+	// The CLI doesn't know a group by its alias.
+	if g.ID != g.storedID {
+		return cmdline.Format("export", g.Name)
+	}
 	return cmdline.FormatWithFlags([]string{"group", g.Name, g.ID}, "--json")
 }
 

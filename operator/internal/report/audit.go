@@ -16,6 +16,7 @@ func ListChanges(ctx context.Context, store backend.Reader, subscriberID string,
 	changes, err := backend.Gather(ctx, store, backend.AllShards, list)
 
 	slices.SortStableFunc(changes, newestChangeFirst)
+	hideFinalErrors(store.Privacy, changes)
 	return changes, err
 }
 
@@ -39,7 +40,10 @@ func (f Finder) ReadChanges(ctx context.Context, id, routingID string) []audit.C
 	find := func(ctx context.Context, db backend.Database) ([]audit.Change, error) {
 		return db.Audit.Find(ctx, id, maxChanges)
 	}
-	return readSection(ctx, f.sectionReader, changesSection, func(ctx context.Context) ([]audit.Change, error) {
+	changes := readSection(ctx, f.sectionReader, changesSection, func(ctx context.Context) ([]audit.Change, error) {
 		return backend.Gather(ctx, f.store, routingID, find)
 	})
+
+	hideFinalErrors(f.store.Privacy, changes)
+	return changes
 }

@@ -96,14 +96,13 @@ const changedRequestAdvice = "If the request changed by mistake, fix the handler
 // explainCall returns the ID of the call that an event's error names, and what to do before
 // retrying the event. Both are empty if there is no such call, since a handler's own error may read
 // like that of a call.
-func explainCall(ctx context.Context, store backend.Reader, errorText string) (id, advice string) {
-	id = fault.ParseCallID(errorText)
+func explainCall(ctx context.Context, store backend.Reader, id, errorText string) (verifiedID, advice string) {
 	if id == "" {
 		return "", ""
 	}
 
 	calls, err := findCalls(ctx, store, id)
-	if err != nil {
+	if err != nil && !store.HidesPayloads {
 		return id, "Call " + display.Line(id) + " couldn't be read from the database. " +
 			"Look up this event again to see what to do."
 	}

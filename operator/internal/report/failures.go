@@ -113,7 +113,12 @@ func readFailureLog(ctx context.Context, store backend.Reader, eventID string, l
 
 	entries := make([]Failure, len(events))
 	for i, event := range events {
-		entries[i] = NewFailure(event)
+		f := NewFailure(event)
+		f.Error = visibleError(store.Privacy, event.Error)
+		if store.HidesGroupIDs {
+			f.Group = parked.GroupOf(f.Error)
+		}
+		entries[i] = f
 	}
 	return entries, err
 }

@@ -62,6 +62,7 @@ func findFinalFailures(
 		return db.Audit.FindFinalFailures(ctx, eventIDs)
 	}
 	records, err := backend.Gather(ctx, store, backend.AllShards, find)
+	hideFinalErrors(store.Privacy, records)
 
 	var failures []FinalFailure
 	for _, claim := range claims {
@@ -155,6 +156,7 @@ func readFinalFailures(
 	}
 	records, err := backend.Gather(ctx, store, backend.AllShards, list)
 	slices.SortStableFunc(records, newestChangeFirst)
+	hideFinalErrors(store.Privacy, records)
 
 	var failures []FinalFailure
 	for _, record := range records[:min(limit, len(records))] {

@@ -114,7 +114,7 @@ func (f Finder) LookupGroup(ctx context.Context, nameOrID, groupID string) *Resu
 
 	var members []ParkedEvent
 	if parked != nil {
-		members = f.readParkedList(ctx, parking.Query{Name: parked.Name, Group: groupID})
+		members = f.readParkedList(ctx, parking.Query{Name: parked.Name, Group: parked.storedID})
 	}
 
 	// ParkedGroup and FailedGroup are shown as summaries, while Lists has a row for each member.

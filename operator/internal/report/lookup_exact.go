@@ -101,7 +101,7 @@ func (f Finder) listParkedInDetail(
 
 	for i := range events {
 		e := &events[i]
-		e.Call, e.callAdvice = explainCall(ctx, f.store, e.Error)
+		e.Call, e.callAdvice = explainCall(ctx, f.store, e.namedCall, e.Error)
 		if err := e.LoadNeighbors(ctx, table); err != nil {
 			return events, err
 		}
@@ -120,6 +120,11 @@ func (f Finder) readClaims(ctx context.Context, eventID string) []*idempotency.R
 	records := readSection(ctx, f.sectionReader, "the event", func(ctx context.Context) ([]*idempotency.Record, error) {
 		return f.store.Find(ctx, eventID)
 	})
+	if f.store.HidesPayloads {
+		for _, record := range records {
+			record.Fingerprint = nil
+		}
+	}
 	return Filter(records, func(record *idempotency.Record) bool { return !pause.Owns(record.SubscriberID) })
 }
 
@@ -135,7 +140,7 @@ func (f Finder) readFailures(ctx context.Context, eventID string) []Failure {
 				continue
 			}
 
-			entry.Call, entry.callAdvice = explainCall(ctx, f.store, entry.Error)
+			entry.Call, entry.callAdvice = explainCall(ctx, f.store, entry.Call, entry.Error)
 			failed = append(failed, entry)
 		}
 		return failed, err

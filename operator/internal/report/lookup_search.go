@@ -51,7 +51,7 @@ func (f Finder) Search(ctx context.Context, input string) *Result {
 	}
 
 	// Watching an outbox comes last, or it would use up the scan's time.
-	diagnoseOutboxes(ctx, problems.outboxes)
+	diagnoseOutboxes(ctx, f.store.Privacy, problems.outboxes)
 	troubledOutboxes := Filter(problems.outboxes, Outbox.needsAttention)
 
 	result := &Result{

@@ -52,7 +52,7 @@ type outboxFailure struct {
 
 // diagnoseOutboxes finds the cause for each outbox that has an old message. An error only leaves the
 // cause unknown, so that it doesn't change the exit code of the status command.
-func diagnoseOutboxes(ctx context.Context, boxes []Outbox) {
+func diagnoseOutboxes(ctx context.Context, privacy backend.Privacy, boxes []Outbox) {
 	cutoff := time.Now().Add(-diagnoseAfter)
 
 	// Watching an outbox can take two seconds, so they're all watched at once.
@@ -66,9 +66,15 @@ func diagnoseOutboxes(ctx context.Context, boxes []Outbox) {
 			diagnosed, err := backend.QueryWithTimeout(ctx, diagnoseTimeout, func(ctx context.Context) (Outbox, error) {
 				return box.withCause(ctx, cutoff)
 			})
-			if err == nil {
-				boxes[i] = diagnosed
+			if err != nil {
+				return
 			}
+
+			if failure := diagnosed.Failure; failure != nil && privacy.HidesPayloads {
+				failure.Error = errorKind(failure.Error, "publisher error")
+				failure.EarlierError = errorKind(failure.EarlierError, "publisher error")
+			}
+			boxes[i] = diagnosed
 		})
 	}
 	wg.Wait()

@@ -47,6 +47,9 @@ type ParkedEvent struct {
 	// Next has the first few events that are waiting behind this one.
 	Next []ParkedEvent `json:",omitempty"`
 
+	// namedCall is the call that the stored error seems to name.
+	namedCall string
+
 	// callAdvice says what to do about Call.
 	callAdvice string
 }
@@ -166,14 +169,32 @@ const MaxParked = 1000
 // ListParked returns the events that match query, without their details. If the query fails
 // partway, it returns the events read so far along with the error.
 func ListParked(ctx context.Context, table backend.ParkingTable, query parking.Query) ([]ParkedEvent, error) {
-	rows, err := table.List(ctx, query)
+	rows, err := listRows(ctx, table, query)
 
 	events := make([]ParkedEvent, len(rows))
 	for i, row := range rows {
-		row.Error = fault.ForOperators(row.Error)
-		events[i] = ParkedEvent{Event: row}
+		e := ParkedEvent{Event: row, namedCall: fault.ParseCallID(row.Error)}
+		e.Error = visibleError(table.Privacy, row.Error)
+		if table.HidesPayloads && e.Key != "" {
+			e.Key = HiddenText
+		}
+		events[i] = e
 	}
 	return events, err
+}
+
+// listRows doesn't search what the user may not see, since a match would give it away.
+func listRows(ctx context.Context, table backend.ParkingTable, query parking.Query) ([]parking.Event, error) {
+	if query.Search == "" || !table.HidesPayloads {
+		return table.List(ctx, query)
+	}
+
+	found, err := table.SearchIDs(ctx, query.Search, query.Limit)
+	rows := make([]parking.Event, len(found))
+	for i, row := range found {
+		rows[i] = parking.Event(row)
+	}
+	return rows, err
 }
 
 // FindParked returns the parked event with the given number, or nil.

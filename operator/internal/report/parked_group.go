@@ -3,7 +3,6 @@ package report
 import (
 	"cmp"
 	"context"
-	"slices"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
@@ -23,11 +22,18 @@ type ParkedGroup struct {
 
 	// Errors counts the group's distinct errors. It's set by [FindParkedGroup].
 	Errors parked.Errors `json:"-"`
+
+	// storedID differs from ID if that's an alias.
+	storedID string
 }
 
-func newParkedGroup(group parking.Group) ParkedGroup {
-	group.Error = fault.ForOperators(group.Error)
-	return ParkedGroup{Group: group}
+func newParkedGroup(privacy backend.Privacy, row parking.Group) ParkedGroup {
+	group := ParkedGroup{Group: row, storedID: row.ID}
+	group.Error = visibleError(privacy, row.Error)
+	if privacy.HidesGroupIDs {
+		return group.withAlias()
+	}
+	return group
 }
 
 // IsConflict reports whether the events were rejected because different events have the same IDs.
@@ -68,7 +74,7 @@ func listParkedGroups(ctx context.Context, table backend.ParkingTable, page int)
 
 	var groups []ParkedGroup
 	for _, row := range rows {
-		groups = append(groups, newParkedGroup(row))
+		groups = append(groups, newParkedGroup(table.Privacy, row))
 	}
 	if err != nil {
 		return groups, err
@@ -98,15 +104,24 @@ func FindParkedGroup(ctx context.Context, table backend.ParkingTable, nameOrID, 
 	// A query that fails partway still returns some rows, so its error matters only if the group
 	// isn't among them.
 	rows, err := table.Groups(ctx, MaxParked)
-	index := slices.IndexFunc(rows, func(row parking.Group) bool { return row.Name == name && row.ID == groupID })
-	if index < 0 {
-		return nil, err
+	for _, row := range rows {
+		group := newParkedGroup(table.Privacy, row)
+		if group.Name == name && group.ID == groupID {
+			group.Errors, err = readGroupErrors(ctx, table, row.Token)
+			return &group, err
+		}
 	}
+	return nil, err
+}
 
-	group := newParkedGroup(rows[index])
-	group.Errors, err = table.Errors(ctx, group.Token, PerPage)
-	for i, common := range group.Errors.Commonest {
-		group.Errors.Commonest[i].Error = cmp.Or(fault.ForOperators(common.Error), "No error yet")
+// readGroupErrors adds up the errors that look the same to the user.
+func readGroupErrors(ctx context.Context, table backend.ParkingTable, token string) (parked.Errors, error) {
+	list, err := table.Errors(ctx, token, PerPage)
+
+	counts := make(map[string]int64)
+	for _, common := range list.Commonest {
+		counts[cmp.Or(visibleError(table.Privacy, common.Error), "No error yet")] += common.Events
 	}
-	return &group, err
+	list.Commonest = parked.ListErrors(counts, PerPage).Commonest
+	return list, err
 }

@@ -58,7 +58,7 @@ func ReadStatus(ctx context.Context, store backend.Reader, page int) *Status {
 	r := &sectionReader{store: store}
 
 	problems := r.readProblems(ctx, page)
-	diagnoseOutboxes(ctx, problems.outboxes)
+	diagnoseOutboxes(ctx, store.Privacy, problems.outboxes)
 	failed := problems.standaloneFailures()
 
 	summary := r.readParkingSummary(ctx, page)
@@ -110,7 +110,16 @@ func (s *Status) loadFailureRates(ctx context.Context, store backend.Reader, par
 		return err
 	}
 
-	final, err := summarizeFinalFailures(ctx, store, s.Subscribers)
+	// Every user must see the same floods, and it takes the whole errors to find their bounds.
+	unrestricted := store
+	unrestricted.Privacy = backend.Privacy{}
+	final, err := summarizeFinalFailures(ctx, unrestricted, s.Subscribers)
+
+	hideFinalErrors(store.Privacy, final.latest)
+	for i, flood := range final.floods {
+		final.floods[i].Error = visibleError(store.Privacy, flood.Error)
+	}
+
 	s.FinalFailures = final.latest
 	s.Floods = final.floods
 	return err

@@ -35,7 +35,7 @@ func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 		Answer:     r.PostFormValue(fieldAnswer),
 	}
 
-	prepared, err := change.Prepare(ctx, ui.writer, req)
+	prepared, err := change.Prepare(ctx, visitor.writer, req)
 	if err != nil {
 		if !isSubmitted {
 			return errorView(err)
@@ -57,6 +57,11 @@ func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 // preparing it may have replaced the Owner with the handler's parking name.
 func (ui *webUI) submitChange(r *http.Request, visitor visitor, req change.Request, prepared *change.Change) view {
 	ctx := r.Context()
+
+	// An empty version would match whatever the target has become.
+	if prepared.IsDestructive && r.PostForm.Has(fieldSeen) && r.PostFormValue(fieldSeen) == "" {
+		return ui.failedChangeView(ctx, visitor, req, change.ErrStale)
+	}
 
 	err := prepared.Execute(ctx, change.Confirmation{
 		User:                 visitor.name,
@@ -81,13 +86,11 @@ func (ui *webUI) submitChange(r *http.Request, visitor visitor, req change.Reque
 // failedChangeView asks for confirmation again if the target has changed since the user saw it, and
 // otherwise shows the error.
 func (ui *webUI) failedChangeView(ctx context.Context, visitor visitor, req change.Request, cause error) view {
-	// This error quotes the stored answer, so a visitor who may not see that is just asked again.
-	revealsAnswer := visitor.HidesPayloads && errors.Is(cause, change.ErrAlreadyAnswered)
-	if !errors.Is(cause, change.ErrStale) && !revealsAnswer {
+	if !errors.Is(cause, change.ErrStale) {
 		return errorView(cause)
 	}
 
-	current, err := change.Prepare(ctx, ui.writer, req)
+	current, err := change.Prepare(ctx, visitor.writer, req)
 	if err != nil {
 		return errorView(err)
 	}

@@ -109,7 +109,7 @@ func (ui *webUI) serveReadOnly(r *http.Request, visitor visitor) view {
 
 	// A retry's progress is read first, so that the rest of the page is never older than the notice
 	// about it.
-	notice := readNotice(ctx, ui.store, query)
+	notice := readNotice(ctx, visitor.store, query)
 
 	v := newView(http.StatusOK)
 	v.Notice = notice.text
@@ -126,7 +126,7 @@ func (ui *webUI) serveReadOnly(r *http.Request, visitor visitor) view {
 		return v
 	}
 
-	v.Status = report.ReadStatus(ctx, ui.store, pageNumber(query))
+	v.Status = report.ReadStatus(ctx, visitor.store, pageNumber(query))
 	v.Refreshes = v.Notice == "" && r.Method == http.MethodGet
 	return v
 }
@@ -137,7 +137,7 @@ func (ui *webUI) runLookup(ctx context.Context, query url.Values, visitor visito
 	if visitor.HidesPayloads {
 		payloadBytes = report.NoPayload
 	}
-	f := report.NewFinder(ui.store, pageNumber(query), payloadBytes)
+	f := report.NewFinder(visitor.store, pageNumber(query), payloadBytes)
 
 	switch {
 	case query.Has(paramEvent):
@@ -199,6 +199,10 @@ type visitor struct {
 	permissions
 
 	name string
+
+	// These are the web UI's own, restricted to what the visitor may see.
+	store  backend.Reader
+	writer change.Writer
 }
 
 // permissions says what a visitor may do and see, beyond the read-only pages that are open to
@@ -212,13 +216,16 @@ type permissions struct {
 func (ui *webUI) identify(r *http.Request) visitor {
 	ctx := r.Context()
 
-	var v visitor
+	v := visitor{store: ui.store, writer: ui.writer}
 	if ui.authorise != nil {
 		v.name, v.MayChange = ui.authorise(r)
 	}
 
 	v.HidesPayloads = !v.MayChange || ctx.Value(WithoutPayloads) != nil
 	v.MayCorrect = !v.HidesPayloads && ctx.Value(WithCorrections) != nil
+
+	v.store.Privacy = backend.Privacy{HidesPayloads: v.HidesPayloads, HidesGroupIDs: v.HidesPayloads}
+	v.writer.Privacy = v.store.Privacy
 	return v
 }
 
