@@ -2,6 +2,8 @@ package idempotency
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
@@ -38,6 +40,18 @@ func (c *config) subscriberIDOf(handler string) (string, error) {
 		return "", fmt.Errorf("%w: invalid subscriber ID %q: %w; rename the handler", ErrSetup, id, err)
 	}
 	return id, nil
+}
+
+// serviceNames returns the names by which an outbox recognizes this middleware's service.
+func (c *config) serviceNames() []string {
+	switch {
+	case c.subscriberPrefix != nil:
+		return []string{*c.subscriberPrefix}
+	case c.subscriberID != nil:
+		return []string{*c.subscriberID}
+	default:
+		return slices.Sorted(maps.Values(c.subscriberIDs))
+	}
 }
 
 // checkNotReserved returns an error if WithSubscriberIDs reserves id for a renamed handler. The

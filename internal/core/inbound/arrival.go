@@ -12,6 +12,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -77,8 +78,8 @@ type Subscription interface {
 	// Delivered is called after each delivery that got as far as having a subscriber ID.
 	Delivered(ctx context.Context, subscriberID string)
 
-	// HonorsDelays reports whether the handler's publisher is an outbox that delays messages.
-	HonorsDelays() bool
+	// DelaySupport reports what the handler's publisher does with a delay.
+	DelaySupport() delays.Support
 
 	// PreservesContext reports whether messages arrive with the context that they were published with.
 	PreservesContext() bool

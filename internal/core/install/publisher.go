@@ -44,7 +44,6 @@ func (p *publisher) publish(topic string, messages []*message.Message) error {
 		msg.SetContext(handlerctx.WithScope(msg.Context(), handlerctx.Committed))
 	}
 
-	p.installer.delayWarning.Check(p.installer.Logger, p.delaySupport, topic, messages...)
 	return p.installer.Produced.Publish(p.Publisher, topic, messages)
 }
 

@@ -65,12 +65,41 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 	}
 
 	stored := copiesToStore(produced, topic)
-	if from.honorsDelays() {
-		if err := prepareDelays(topic, delays.Delay(from.Delay), produced, stored); err != nil {
-			return nil, err
-		}
+	var err error
+	switch from.delaySupport() {
+	case delays.Honored:
+		err = prepareDelays(topic, delays.Delay(from.Delay), produced, stored)
+	case delays.Ignored:
+		err = refuseDelays(delays.Delay(from.Delay), produced, stored)
+	case delays.Unknown:
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	// The outbox lets the event's own delay pass, but a message may lack the handler's context.
+	for _, msg := range produced {
+		delays.SetInherited(msg, from.Delay)
 	}
 	return stored, nil
+}
+
+// refuseDelays fails if the handler has asked for a delay, which its publisher wouldn't honor.
+func refuseDelays(inherited delays.Delay, produced, stored []*message.Message) error {
+	for i, msg := range produced {
+		delay := delays.OfOutgoing(msg, inherited)
+		if delay.IsOver() {
+			continue
+		}
+		if delay != inherited {
+			return fmt.Errorf("returned message %d has a delay, but would be sent immediately; "+
+				"open an outbox with outbox.WithDelays(), and pass its publisher to router.AddHandler", i)
+		}
+
+		// If the copy is published later, nothing shows the outbox that the delay was inherited.
+		delays.Remove(stored[i].Metadata)
+	}
+	return nil
 }
 
 // prepareDelays records in each stored copy the delay that the outbox will apply to the original,

@@ -22,6 +22,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/delays"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
@@ -76,7 +77,10 @@ func (s Source) isParked() bool {
 	return s.NotPublished != nil
 }
 
-// honorsDelays is always false without Install, which is what reveals the handler's publisher.
-func (s Source) honorsDelays() bool {
-	return s.Arrival.Subscription != nil && s.Arrival.Subscription.HonorsDelays()
+// delaySupport is always unknown without Install, which is what reveals the handler's publisher.
+func (s Source) delaySupport() delays.Support {
+	if s.Arrival.Subscription == nil {
+		return delays.Unknown
+	}
+	return s.Arrival.Subscription.DelaySupport()
 }
