@@ -9,6 +9,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	coreevent "github.com/watermill-idempotency/idempotency/internal/core/event"
 )
 
 // maxGuesses limits the number of runs when a short event ID occurs many times in a payload.
@@ -26,6 +27,12 @@ func copyWithNewID(event *message.Message) *message.Message {
 	eventCopy.UUID = nextID(event.UUID)
 	if id, ok := event.Metadata[idempotency.EventIDMetadata]; ok {
 		eventCopy.Metadata.Set(idempotency.EventIDMetadata, nextID(id))
+	}
+
+	// The middleware refuses a message whose own ID, such as a CloudEvent's, no longer matches its UUID.
+	byDefault := coreevent.Reader{IsDefaultKey: true}
+	if byDefault.CheckOwnID(event) == nil && byDefault.CheckOwnID(eventCopy) != nil {
+		eventCopy.Metadata.Set(idempotency.EventIDMetadata, eventCopy.UUID)
 	}
 	return eventCopy
 }

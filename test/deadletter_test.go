@@ -2,6 +2,7 @@ package idempotency_test
 
 import (
 	"context"
+	"maps"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/contract"
 )
 
 // The letters stand for PoisonQueue, Timeout and Retry, and for this middleware if it is added without Install.
@@ -121,5 +123,36 @@ func TestUndecodedMessageReachesNoHandler(t *testing.T) {
 
 		require.ErrorIs(t, err, idempotency.ErrMissingKey)
 		require.ErrorContains(t, err, "the registry is down")
+	}
+}
+
+func TestDecodeErrorOfAnEarlierDeliveryIsIgnored(t *testing.T) {
+	t.Parallel()
+	original := message.Metadata{"name": "Placed", "tenant": "eu"}
+	for name, test := range map[string]struct {
+		uuid    string
+		headers message.Metadata
+	}{
+		"DeadLetterMarshaler": {"1", original},
+		"another marshaler": {"", message.Metadata{
+			"kafka_unreadable._watermill_message_uuid": "1", "kafka_unreadable.name": "Placed", "kafka_unreadable.tenant": "eu", "name": "Letter",
+		}},
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			newLetter := func(ctx context.Context) *message.Message {
+				letter := message.NewMessageWithContext(ctx, test.uuid, nil)
+				letter.Metadata = message.Metadata{"idempotency_unreadable": "no schema", "kafka_unreadable": "no schema", "handler_poisoned": "bill"}
+				maps.Copy(letter.Metadata, test.headers)
+				return letter
+			}
+			b := setup(t, subscriber)
+			require.NoError(t, b.handle(&message.Message{UUID: "1", Metadata: original}))
+
+			require.NoError(t, b.handle(newLetter(t.Context())))
+			fromParallel := context.WithValue(t.Context(), contract.PositionKey, map[string]string{}) //nolint:staticcheck // The contract's key is a string.
+			require.ErrorContains(t, b.handle(newLetter(fromParallel)), "no schema")
+
+			require.Equal(t, []idempotency.Outcome{idempotency.Processed, idempotency.Duplicate, idempotency.Refused}, b.outcomes())
+		})
 	}
 }

@@ -56,25 +56,41 @@ func TestPublishedMessageIsTracedToItsEvent(t *testing.T) {
 	})
 }
 
-func TestOnlyTheHandlersOwnCopyIsReportedAsRepublished(t *testing.T) {
+func TestOnlyTheHandlersOwnCopyIsAConflict(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		b := setup(t, subscriber)
-		reports := func(subscriberID, eventID, payload string) int {
-			msg := order("1")
-			msg.Payload = []byte(payload)
-			event.MarkRepublished(msg.Metadata, event.Key{SubscriberID: subscriberID, EventID: eventID})
-			_, _ = b.Middleware.Middleware(createLabel)(msg)
-			return len(b.logs.With("was published to topic"))
+	own := event.Key{SubscriberID: "shipping", EventID: "1"}
+	publishedBy := func(keys ...event.Key) *message.Message {
+		msg := order("1")
+		for _, key := range keys {
+			event.MarkRepublished(msg.Metadata, key)
 		}
+		return msg
+	}
 
-		require.Zero(t, reports("shipping", "1", "same"), "a copy that is processed isn't lost")
-		require.Zero(t, reports("billing", "1", "same"))
-		require.Zero(t, reports("shipping", "2", "same"), "the mark was copied from another event")
-		require.Zero(t, reports("shippin", "g1", "same"))
-		require.Equal(t, 1, reports("shipping", "1", "same"))
-		require.Equal(t, 2, reports("shipping", "1", "changed"))
-		require.Contains(t, b.outcomes(), idempotency.Conflict)
+	for name, option := range map[string]idempotency.Option{"default": subscriber, "off": idempotency.WithFingerprint(nil)} {
+		inBubble(t, name, func(t *testing.T) {
+			b := setup(t, subscriber, option)
+			require.NoError(t, b.handle(order("1")))
+
+			require.NoError(t, b.handle(order("1")))
+			require.NoError(t, b.handle(publishedBy(event.Key{SubscriberID: "billing", EventID: "1"})))
+			require.NoError(t, b.handle(publishedBy(event.Key{SubscriberID: "shipping", EventID: "2"})), "the mark was copied from another event")
+			require.NoError(t, b.handle(publishedBy(event.Key{SubscriberID: "shippin", EventID: "g1"})))
+			err := b.handle(publishedBy(own))
+
+			require.ErrorIs(t, err, idempotency.ErrConflict)
+			require.ErrorContains(t, err, "OutgoingID")
+			require.Len(t, b.store.Effects(), 1)
+		})
+	}
+
+	inBubble(t, "behind a relay with the same subscriber ID", func(t *testing.T) {
+		b := setup(t, subscriber)
+
+		require.NoError(t, b.handle(publishedBy(own)))
+		require.NoError(t, b.handle(publishedBy(own)))
+		require.ErrorIs(t, b.handle(publishedBy(own, own)), idempotency.ErrConflict)
+		require.Len(t, b.store.Effects(), 1)
 	})
 }
 

@@ -62,7 +62,7 @@ const (
 
 func (e *event) message(payload string) *message.Message {
 	msg := message.NewMessage(e.id, []byte(payload))
-	msg.Metadata = message.Metadata{"key": e.key, "time": time.Now().Add(-e.age).Format(time.RFC3339)}
+	msg.Metadata = message.Metadata{"key": e.key, "event_type": "Placed", "time": time.Now().Add(-e.age).Format(time.RFC3339)}
 	return msg
 }
 
@@ -159,6 +159,9 @@ func (r *run) sendTraffic() {
 			r.note("traffic", sentWithoutID, "", "")
 			msg := (&event{key: e.key}).message(fmt.Sprint("no ID ", i))
 			msg.Metadata["original"] = string(msg.Payload)
+			if i%2 == 0 {
+				msg.Metadata[idempotency.EventIDMetadata] = "null"
+			}
 			r.send(msg)
 		}
 		if past := r.events[random.IntN(2)]; random.IntN(len(r.events)) < 4 && past.age > 0 {

@@ -1,6 +1,8 @@
 package unprotectedtest
 
 import (
+	"errors"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -11,7 +13,6 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
-	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
@@ -28,11 +29,22 @@ func (p publishing) addRepublishing(name string, change func(again *message.Mess
 }
 
 // returnCopies has the outbox forward its messages, and gives them to another instance whose handlers
-// do nothing. It returns that instance once it has acked them all.
-func (p publishing) returnCopies(opts ...idempotency.Option) publishing {
-	require.Empty(p.t, p.republishedLines(), "so far, the handlers could be relays")
-
-	other := publishing{service: newService(p.t, p.db.store, opts...)}
+// do nothing. It returns the handler of each message that the instance has rejected as a conflict.
+func (p publishing) returnCopies(opts ...idempotency.Option) []string {
+	var mu sync.Mutex
+	var rejectedBy []string
+	other := newService(p.t, p.db.store, opts...)
+	other.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+		return func(msg *message.Message) ([]*message.Message, error) {
+			if _, err := next(msg); !errors.Is(err, idempotency.ErrConflict) {
+				return nil, err
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			rejectedBy = append(rejectedBy, message.HandlerNameFromCtx(msg.Context()))
+			return nil, nil
+		}
+	})
 	for name := range p.Handlers() {
 		other.AddConsumerHandler(name, name, other.broker, func(*message.Message) error { return nil })
 	}
@@ -43,14 +55,13 @@ func (p publishing) returnCopies(opts ...idempotency.Option) publishing {
 	forwarder.Start(p.t.Context(), other.Router)
 	await.Value(p.t, 0, func() int { return outboxtest.Backlog(p.t, p.box) })
 	require.NoError(p.t, forwarder.Shutdown())
-	return other
+
+	mu.Lock()
+	defer mu.Unlock()
+	return rejectedBy
 }
 
-func (p publishing) republishedLines(texts ...string) []string {
-	return p.log.With(append(texts, "level=ERROR", string(logs.RepublishedEvent))...)
-}
-
-func testRepublishedEventIsReported(t *testing.T, d dbtest.Driver) {
+func testRepublishedEventIsRejected(t *testing.T, d dbtest.Driver) {
 	p := newPublishing(t, d)
 	p.addRepublishing("copy", func(again *message.Message) { again.Metadata.Set("tries", "1") })
 	p.addRepublishing("new-uuid", func(again *message.Message) {
@@ -71,10 +82,7 @@ func testRepublishedEventIsReported(t *testing.T, d dbtest.Driver) {
 	p.sendToEach()
 
 	p.requireWays(4, 1)
-	p = p.returnCopies()
-	require.Len(t, p.republishedLines(), 2)
-	require.Len(t, p.republishedLines("handler=copy", "event_id=", "OutgoingID"), 1)
-	require.Len(t, p.republishedLines("handler=new-uuid"), 1)
+	require.ElementsMatch(t, []string{"copy", "new-uuid"}, p.returnCopies())
 }
 
 func testRepublishedEventWithKey(t *testing.T, d dbtest.Driver) {
@@ -94,13 +102,11 @@ func testRepublishedEventWithKey(t *testing.T, d dbtest.Driver) {
 	p.send("position", 1)
 
 	p.requireWays(3, 0)
-	p = p.returnCopies(withKey)
-	require.Len(t, p.republishedLines(), 1)
-	require.Len(t, p.republishedLines("handler=same-order"), 1)
+	require.Equal(t, []string{"same-order"}, p.returnCopies(withKey))
 }
 
 // A batch handler may publish every message with the context of its first event.
-func testRepublishedBatchIsReported(t *testing.T, d dbtest.Driver) {
+func testRepublishedBatchIsRejected(t *testing.T, d dbtest.Driver) {
 	p := newPublishing(t, d)
 	p.broker = gochannel.NewGoChannel(gochannel.Config{}, nil)
 	var hasBatched atomic.Bool
@@ -124,7 +130,7 @@ func testRepublishedBatchIsReported(t *testing.T, d dbtest.Driver) {
 		return hasBatched.Load()
 	})
 
-	require.Len(t, p.returnCopies().republishedLines(), int(p.sent.Load()))
+	require.Len(t, p.returnCopies(), int(p.sent.Load()))
 }
 
 // Both the relay and the consumer on the other broker get an ordinary duplicate.

@@ -53,10 +53,10 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"SameOutgoingIDElsewhere":       testSameOutgoingIDElsewhere,
 		"SameOutgoingIDAfterARollback":  testSameOutgoingIDAfterARollback,
 
-		"RepublishedEventIsReported": testRepublishedEventIsReported,
+		"RepublishedEventIsRejected": testRepublishedEventIsRejected,
 		"RelayIsNotReported":         testRelayIsNotReported,
 		"RepublishedEventWithKey":    testRepublishedEventWithKey,
-		"RepublishedBatchIsReported": testRepublishedBatchIsReported,
+		"RepublishedBatchIsRejected": testRepublishedBatchIsRejected,
 	})
 	// SQLite has one writer, so a write beside the event's transaction waits for it.
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{

@@ -92,7 +92,7 @@ func (d *delivery) identify() error {
 		d.claim.EventID = known.EventID
 		d.claim.Fingerprint = known.Fingerprint
 		d.plainID = known.EventID
-		d.runner.Tracer.Identified(d.Info(), d.msg, d.plainID)
+		d.runner.Tracer.Identified(d.Info(), d.msg)
 		return nil
 	}
 
@@ -103,7 +103,7 @@ func (d *delivery) identify() error {
 	if err != nil {
 		return err
 	}
-	d.runner.Tracer.Identified(d.Info(), d.msg, d.plainID)
+	d.runner.Tracer.Identified(d.Info(), d.msg)
 
 	d.claim.Fingerprint, err = d.runner.Events.Fingerprint(d.msg)
 	return err
@@ -135,7 +135,6 @@ func (d *delivery) claimEvent(ctx context.Context) (tx transaction.Tx, existing 
 // now.
 func (d *delivery) skipDuplicate(existing *event.Record) attemptResult {
 	d.result.ClaimedAt = existing.ClaimedAt
-	d.runner.Tracer.AlreadyClaimed(d.Info(), d.msg)
 
 	// The retry policy recognizes a conflict, and blames the message for it instead of the
 	// database.

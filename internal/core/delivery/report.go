@@ -20,11 +20,8 @@ type Tracer interface {
 	// InstalledTwice is called when a message passes through the middleware a second time.
 	InstalledTwice(outer *handlerctx.Context)
 
-	// Identified is called once the event ID is known. plainID is the ID without its shard key.
-	Identified(info event.Info, msg *message.Message, plainID string)
-
-	// AlreadyClaimed is called for a message that's a duplicate or a conflict.
-	AlreadyClaimed(info event.Info, msg *message.Message)
+	// Identified is called once the event ID is known.
+	Identified(info event.Info, msg *message.Message)
 
 	// Starting is called just before the handler runs.
 	Starting(info event.Info)

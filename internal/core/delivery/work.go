@@ -52,6 +52,9 @@ func (d *delivery) Admit() error {
 	if d.parker.IsOutdated() {
 		return fault.ErrCorrected
 	}
+	if err := d.runner.Events.CheckOwnID(d.msg); err != nil {
+		return err
+	}
 	if err := d.runner.Events.CheckAge(d.msg, d.plainID, d.parker.Waited()); err != nil {
 		return err
 	}

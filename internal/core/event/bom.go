@@ -3,18 +3,20 @@ package event
 import (
 	"bytes"
 	"context"
+	"fmt"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/canonical"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
-// legacyBOMModeKey is the context key that stops [CloudEventKey] from parsing a payload that starts
-// with a byte order mark (BOM).
+// legacyBOMModeKey is the context key for a bool. If it's true, [CloudEventKey] doesn't parse a payload
+// that starts with a byte order mark (BOM).
 //
-// [preferLegacyBOMID] sets it on a copy of the message. It's read by [cloudEventAttributes], and by
-// preferLegacyBOMID itself when calls to [FirstKey] are nested. It can't be an argument because it
-// has to pass through users' key functions, which receive only the message.
+// [preferLegacyBOMID] and [Reader.checkBOM] set it on a copy of the message. It's read by
+// [cloudEventAttributes], and by preferLegacyBOMID, which leaves a chosen mode alone. It can't be an
+// argument because it has to pass through users' key functions, which receive only the message.
 type legacyBOMModeKey struct{}
 
 // preferLegacyBOMID wraps keyFunc so that a payload with a BOM keeps the event ID it had in older
@@ -26,8 +28,8 @@ type legacyBOMModeKey struct{}
 // doesn't produce a valid one.
 func preferLegacyBOMID(keyFunc KeyFunc) KeyFunc {
 	return func(msg *message.Message) (string, error) {
-		if hasBOM(msg) && !isLegacyBOMMode(msg) {
-			if id, err := extractID(keyFunc, withLegacyBOMMode(msg)); err == nil {
+		if hasBOM(msg) && msg.Context().Value(legacyBOMModeKey{}) == nil {
+			if id, err := extractID(keyFunc, withLegacyBOMMode(msg, true)); err == nil {
 				return id, nil
 			}
 		}
@@ -35,20 +37,20 @@ func preferLegacyBOMID(keyFunc KeyFunc) KeyFunc {
 	}
 }
 
-// BOMChangesID reports whether msg is a structured CloudEvent whose event ID would differ from
-// plainID if the payload had no byte order mark. That can happen with [FirstKey], and means that a
-// copy of the event without the mark wouldn't be recognized as a duplicate.
-func (r *Reader) BOMChangesID(msg *message.Message, plainID string) bool {
+// checkBOM returns an error if [preferLegacyBOMID] has passed over a CloudEvent's ID.
+func (r *Reader) checkBOM(msg *message.Message) error {
 	if !hasBOM(msg) || !mayBeStructured(msg.Payload) {
-		return false
+		return nil
 	}
 
-	withoutBOM := msg.Copy()
-	withoutBOM.SetContext(msg.Context())
-	withoutBOM.Payload = canonical.TrimStart(withoutBOM.Payload)
-
-	id, err := extractID(r.Key, withoutBOM)
-	return err == nil && id != plainID
+	usedID, _ := extractID(r.Key, msg)
+	ownID, err := extractID(r.Key, withLegacyBOMMode(msg, false))
+	if isPassedOver := err == nil && ownID != usedID; !isPassedOver {
+		return nil
+	}
+	return fmt.Errorf("%w: a byte order mark changes the ID of this CloudEvent, because FirstKey skips CloudEventKey; "+
+		"remove the byte order mark in the producer, or use WithKey(CloudEventKey) "+
+		"(see docs/guides/keys.md#change-the-event-id)", fault.ErrInvalidKey)
 }
 
 func hasBOM(msg *message.Message) bool {
@@ -56,11 +58,11 @@ func hasBOM(msg *message.Message) bool {
 }
 
 func isLegacyBOMMode(msg *message.Message) bool {
-	return msg.Context().Value(legacyBOMModeKey{}) != nil
+	return msg.Context().Value(legacyBOMModeKey{}) == true
 }
 
-func withLegacyBOMMode(msg *message.Message) *message.Message {
+func withLegacyBOMMode(msg *message.Message, isLegacy bool) *message.Message {
 	marked := msg.Copy()
-	marked.SetContext(context.WithValue(msg.Context(), legacyBOMModeKey{}, true))
+	marked.SetContext(context.WithValue(msg.Context(), legacyBOMModeKey{}, isLegacy))
 	return marked
 }

@@ -40,7 +40,15 @@ func CloudEventKey(msg *message.Message) (string, error) {
 		return "", fmt.Errorf(`%w: a CloudEvent needs both "id" and "source", got id %q and source %q`,
 			fault.ErrInvalidKey, id, source)
 	}
+	if err := checkPlaceholder(id); err != nil {
+		return "", fmt.Errorf(`%w: CloudEvents attribute "id": %w`, fault.ErrInvalidKey, err)
+	}
 	return sourceEscaper.Replace(source) + " " + id, nil
+}
+
+// withoutSource strips the source that [CloudEventKey] puts before the ID.
+func withoutSource(eventID string) string {
+	return eventID[strings.LastIndexByte(eventID, ' ')+1:]
 }
 
 // cloudEventAttributes returns the named CloudEvents attributes, omitting any that msg doesn't

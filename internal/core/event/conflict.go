@@ -17,11 +17,15 @@ import (
 // ID. It returns nil if the message is a duplicate, and an error that wraps [fault.ErrConflict] if
 // the content differs.
 func (c *Comparison) CheckConflict(msg *message.Message, fingerprint []byte, record *Record) error {
+	isDiscarded := strings.HasPrefix(record.Topic, DiscardedPrefix)
+	if !isDiscarded && isRepublishedAfter(msg, record) {
+		return errRepublished
+	}
 	if !c.isConflict(msg, fingerprint, record.Fingerprint) {
 		return nil
 	}
 
-	if strings.HasPrefix(record.Topic, DiscardedPrefix) {
+	if isDiscarded {
 		return fault.ErrConflictWithDiscarded
 	}
 	return fmt.Errorf("%w: the type, source or payload doesn't match the event that was processed at %s; "+
@@ -48,6 +52,10 @@ func (c *Comparison) isConflict(msg *message.Message, received, stored []byte) b
 		return receivedParts.kind == storedParts.kind
 	}
 
+	if typesDiffer(receivedParts.tags, storedParts.tags) {
+		return true
+	}
+
 	// Older releases always hash the payload exactly as it arrived.
 	candidates := receivedParts.digests
 	candidates = append(candidates, contentDigest(msg, msg.Payload))
@@ -58,10 +66,11 @@ func (c *Comparison) isConflict(msg *message.Message, received, stored []byte) b
 	return !anyDigestMatches(c.cloudEventDigests(msg), storedParts.digests)
 }
 
-// fingerprintParts holds a fingerprint's kind and its short digests.
+// fingerprintParts holds a fingerprint's kind, short digests and tags.
 type fingerprintParts struct {
 	kind    byte
 	digests [][]byte
+	tags    []tag
 }
 
 // parseFingerprint splits a non-empty fingerprint into its parts.
@@ -73,7 +82,9 @@ func parseFingerprint(fingerprint []byte) fingerprintParts {
 	case kindExact:
 		parts.digests = [][]byte{shorten(body)}
 	case kindCanonical:
-		parts.digests = slices.Collect(slices.Chunk(body, shortDigestSize))
+		tagsStart := len(body) - len(body)%shortDigestSize
+		parts.digests = slices.Collect(slices.Chunk(body[:tagsStart], shortDigestSize))
+		parts.tags = decodeTags(body[tagsStart:])
 	}
 	return parts
 }

@@ -27,15 +27,16 @@ const (
 	// kindCanonical is followed by one or two short digests. The first covers the canonical payload
 	// and doesn't depend on any option, so it still matches after the options change. The second is
 	// present if the options alter the payload, and covers the altered payload. A structured
-	// CloudEvent always has a second digest, which covers its binary-mode equivalent.
+	// CloudEvent always has a second digest, which covers its binary-mode equivalent. Any tags come
+	// last, so that parking, which compares the ends of fingerprints, tells their events apart.
 	kindCanonical = 3
 
 	// kindContentInID is followed by nothing, because the event ID already covers the content.
 	kindContentInID = 4
 )
 
-// shortDigestSize is the number of trailing bytes that a short digest keeps. The kind and two short
-// digests have to fit in the 64 bytes that storetest requires a store to support.
+// shortDigestSize is the number of trailing bytes that a short digest keeps. The kind, two short
+// digests and the tags have to fit in the 64 bytes that storetest requires a store to support.
 const shortDigestSize = 24
 
 // Comparison decides whether two messages with the same event ID have the same content. It does so
@@ -93,19 +94,20 @@ func (c *Comparison) defaultFingerprint(msg *message.Message) []byte {
 
 	comparedPayload := c.applyOptions(msg, canonicalPayload)
 	canonicalDigest := contentDigest(msg, canonicalPayload)
+	tags := encodeTags(msg)
 
 	if binaryMsg, ok := toBinaryMode(msg, comparedPayload); ok {
 		binaryDigest := contentDigestWithSubject(binaryMsg, binaryMsg.Payload)
-		return slices.Concat([]byte{kindCanonical}, shorten(canonicalDigest), shorten(binaryDigest))
+		return slices.Concat([]byte{kindCanonical}, shorten(canonicalDigest), shorten(binaryDigest), tags)
 	}
 
 	if !bytes.Equal(comparedPayload, canonicalPayload) {
 		comparedDigest := contentDigest(msg, comparedPayload)
-		return slices.Concat([]byte{kindCanonical}, shorten(canonicalDigest), shorten(comparedDigest))
+		return slices.Concat([]byte{kindCanonical}, shorten(canonicalDigest), shorten(comparedDigest), tags)
 	}
 
-	if !bytes.Equal(canonicalPayload, msg.Payload) {
-		return append([]byte{kindCanonical}, shorten(canonicalDigest)...)
+	if len(tags) > 0 || !bytes.Equal(canonicalPayload, msg.Payload) {
+		return slices.Concat([]byte{kindCanonical}, shorten(canonicalDigest), tags)
 	}
 
 	// Nothing changed the payload, so use the kind that lets older releases detect conflicts too.

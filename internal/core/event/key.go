@@ -101,6 +101,9 @@ func extractID(keyFunc KeyFunc, msg *message.Message) (string, error) {
 	if err := CheckID(id, limits.MaxEventIDLength); err != nil {
 		return "", wrapKeyError(msg, err)
 	}
+	if err := checkPlaceholder(id); err != nil {
+		return "", wrapKeyError(msg, err)
+	}
 	return id, nil
 }
 

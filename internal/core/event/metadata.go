@@ -1,6 +1,7 @@
 package event
 
 import (
+	"bytes"
 	"strings"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -8,6 +9,12 @@ import (
 
 // IDMetadata is the metadata key that holds the event ID by default.
 const IDMetadata = "event_id"
+
+// uuidMetadata is the header in which Watermill's marshalers send a message's UUID.
+const uuidMetadata = "_watermill_message_uuid"
+
+// maxNameLength is the size of a buffer that keeps [normalizeName] from allocating for typical names.
+const maxNameLength = 64
 
 // These are the metadata keys that can hold each attribute of an event, in order of precedence.
 var (
@@ -18,10 +25,6 @@ var (
 	// Watermill's CQRS marshalers store the event type in "name".
 	typeMetadata = append(cloudEventMetadata("type"), "name")
 )
-
-// decodeErrorMetadata lists the metadata keys that subscribers use to report why they couldn't
-// decode a message.
-var decodeErrorMetadata = []string{"idempotency_unreadable", "kafka_unreadable"}
 
 // cloudEventMetadata returns the metadata keys that the CloudEvents protocol bindings use for an
 // attribute.
@@ -34,6 +37,20 @@ func cloudEventMetadata(attribute string) []string {
 		"ce-" + attribute,          // HTTP
 		"Ce-" + capitalized,        // HTTP, as canonicalized by net/http
 	}
+}
+
+// normalizeName appends a metadata name to buffer in lowercase, without separators or a leading X.
+func normalizeName(buffer []byte, name string) []byte {
+	for _, c := range []byte(name) {
+		if c == '-' || c == '_' || c == '.' || c == ':' {
+			continue
+		}
+		if 'A' <= c && c <= 'Z' {
+			c += 'a' - 'A'
+		}
+		buffer = append(buffer, c)
+	}
+	return bytes.TrimPrefix(buffer, []byte("x"))
 }
 
 // hasMetadata reports whether msg has any of the metadata keys, even with an empty value.

@@ -22,6 +22,9 @@ type Reader struct {
 	// Key extracts the event ID.
 	Key KeyFunc
 
+	// IsDefaultKey reports whether Key is [DefaultKey] because the user hasn't chosen one.
+	IsDefaultKey bool
+
 	// IsDebezium reports whether Key is [DebeziumKey].
 	IsDebezium bool
 
@@ -98,7 +101,7 @@ func (r *Reader) CheckAge(msg *message.Message, eventID string, parkedFor time.D
 
 	var happenedAt time.Time
 	err := fault.Guard(func() (err error) {
-		happenedAt, err = r.HappenedAt(msg, eventID)
+		happenedAt, err = rejectFuture(r.HappenedAt(msg, eventID))
 		return err
 	})
 	if err != nil {

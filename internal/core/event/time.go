@@ -4,13 +4,16 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/google/uuid"
 	"github.com/oklog/ulid"
 )
+
+// maxTimeAhead is how far in the future an event's time may be. It allows for a producer that labels
+// its local time as UTC.
+const maxTimeAhead = 24 * time.Hour
 
 // TimeFunc returns the time an event occurred.
 type TimeFunc = func(msg *message.Message, eventID string) (time.Time, error)
@@ -29,6 +32,20 @@ func MetadataTime(name string) TimeFunc {
 // Time implements the root package's EventTime. It tries the CloudEvents time attribute first, then
 // the timestamp embedded in the event ID, and finally the time of a Debezium change.
 func Time(msg *message.Message, eventID string) (time.Time, error) {
+	return rejectFuture(findTime(msg, eventID))
+}
+
+// rejectFuture turns a [TimeFunc]'s result into an error if no event can have happened at that time,
+// as when a GUID only resembles a time-based UUID.
+func rejectFuture(happenedAt time.Time, err error) (time.Time, error) {
+	if err == nil && time.Until(happenedAt) > maxTimeAhead {
+		return time.Time{}, errors.New("the event's time is more than a day in the future; " +
+			"have the producer set a timestamp, and read it with MetadataTime")
+	}
+	return happenedAt, err
+}
+
+func findTime(msg *message.Message, eventID string) (time.Time, error) {
 	attributes, err := cloudEventAttributes(msg, "time")
 	if errors.Is(err, errInvalidJSON) {
 		if inferred, ok := inferTime(msg, eventID); ok {
@@ -63,8 +80,7 @@ func inferTime(msg *message.Message, eventID string) (time.Time, bool) {
 
 // timeFromID returns the timestamp embedded in an event ID that's a ULID or a time-based UUID.
 func timeFromID(eventID string) (time.Time, bool) {
-	// Strip the source that CloudEventKey puts before the ID.
-	id := eventID[strings.LastIndexByte(eventID, ' ')+1:]
+	id := withoutSource(eventID)
 
 	if parsed, err := uuid.Parse(id); err == nil {
 		return timeFromUUID(parsed)

@@ -31,14 +31,6 @@ const (
 	InnerRetry Label = "middleware.Retry runs inside the transaction and may commit the writes of a failed run"
 )
 
-// These labels are for mistakes with event IDs.
-const (
-	ByteOrderMark Label = "a byte order mark changes the ID of a CloudEvent, so repeats may be processed twice"
-
-	RepublishedEvent Label = "handler published its own event ID to its own topic, " +
-		"where it is skipped as a duplicate or refused"
-)
-
 // These labels are for mistakes in how a handler uses the event's transaction.
 const (
 	SelfWait Label = "handler waits for itself"
@@ -94,12 +86,6 @@ const (
 
 	CoarseOrderingKey Label = "parking: unrelated events may wait behind a failed one"
 )
-
-// UnusedID returns the label for a message that has a better ID than its UUID. The argument
-// describes that ID, as returned by event.SuggestKey.
-func UnusedID(found string) Label {
-	return Label("using the UUID although the message has " + found + ", so repeats may be processed twice")
-}
 
 // These phrases describe a missing interface for [StoreLacks].
 const (

@@ -22,12 +22,10 @@ func TestLabelsKeepTheirReleasedValues(t *testing.T) {
 		logs.LostByEarlyAck:         "event lost, because its message was acked before it was processed",
 		logs.InnerRetry:             "middleware.Retry runs inside the transaction and may commit the writes of a failed run",
 		logs.SelfWait:               "handler waits for itself",
-		logs.ByteOrderMark:          "a byte order mark changes the ID of a CloudEvent, so repeats may be processed twice",
 		logs.UnusedTx:               "no handler has used the event's transaction yet",
 		logs.NoContext:              "statement ran without the message's context, outside the event's transaction",
 		logs.OtherStore:             "handler wrote through the DB of another store, so a retry repeats that write",
 		logs.TooLate:                "statement or message was refused, because its handler had returned, and the event counts as processed",
-		logs.RepublishedEvent:       "handler published its own event ID to its own topic, where it is skipped as a duplicate or refused",
 		logs.GuessedSerializable:    "events now run as Serializable, which can repeat and deadlock their handler",
 		logs.IgnoredLimits:          "limits on store.DB() are ignored",
 		logs.MissingSchema:          "a missing schema of the search path will hide the table once it exists",
@@ -49,8 +47,6 @@ func TestLabelsKeepTheirReleasedValues(t *testing.T) {
 		logs.StoreLacks(logs.NoOperator, logs.NoCallLedger):                    "the store lacks Operator (no retention, and no recovery of stored messages), CallLedger (no Call.Once)",
 		logs.StoreLacks(logs.NoOperator, logs.NoCallLedger, logs.NoFailureLog): "the store lacks Operator (no retention, and no recovery of stored messages), CallLedger (no Call.Once), FailureLog (no saved errors)",
 		logs.StoreLacks(logs.NoOperator, logs.NoFailureLog):                    "the store lacks Operator (no retention, and no recovery of stored messages), FailureLog (no saved errors)",
-		logs.UnusedID("a CloudEvents ID"):                                      "using the UUID although the message has a CloudEvents ID, so repeats may be processed twice",
-		logs.UnusedID(`metadata "event_id"`):                                   `using the UUID although the message has metadata "event_id", so repeats may be processed twice`,
 	} {
 		require.Equal(t, released, string(label))
 	}

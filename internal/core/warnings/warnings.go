@@ -4,12 +4,10 @@ package warnings
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill"
-	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
@@ -21,11 +19,6 @@ import (
 // is safe for concurrent use.
 type Listener struct {
 	Logger watermill.LoggerAdapter
-	Events *event.Reader
-
-	// HasOwnKey reports whether the user has chosen how event IDs are read, instead of using the
-	// default.
-	HasOwnKey bool
 
 	// IsUnprotected reports whether a handler deliberately writes outside its transaction.
 	IsUnprotected func(handler string) bool
@@ -48,7 +41,6 @@ type Listener struct {
 
 // subscriberState is what a [Listener] knows about one subscriber ID.
 type subscriberState struct {
-	hasLoggedID     atomic.Bool
 	hasLoggedReplay atomic.Bool
 
 	// duplicates counts the duplicates since the last processed event.
@@ -68,12 +60,6 @@ type handlerState struct {
 	writes   writeState
 }
 
-// Identified checks for the mistakes that are visible before the event is claimed. plainID is the
-// event ID as the key function returned it, without a shard suffix.
-func (l *Listener) Identified(info event.Info, msg *message.Message, plainID string) {
-	l.checkEventID(info, msg, plainID)
-}
-
 // Listen is an [event.Listener] that checks for the mistakes that show up in the results of
 // attempts.
 func (l *Listener) Listen(_ context.Context, result event.Result) {
@@ -86,19 +72,6 @@ func (l *Listener) Listen(_ context.Context, result event.Result) {
 	l.checkUnusedTx(handler, result)
 	l.checkFailureStreak(handler, result)
 	l.checkDuplicateStreak(result)
-}
-
-// AlreadyClaimed reports a message that the handler published to itself, probably to retry the event
-// later. It logs every such event, since an operator needs all the IDs to repair the damage.
-func (l *Listener) AlreadyClaimed(info event.Info, msg *message.Message) {
-	if !event.IsRepublished(msg.Metadata, info.Key) {
-		return
-	}
-
-	const line = "idempotency: " + string(logs.RepublishedEvent) +
-		"; to retry the event, return an error instead, or give the published message a new event ID with OutgoingID"
-	cause := fmt.Errorf("event %q was published to topic %q", info.EventID, info.Topic)
-	l.Logger.Error(logs.RecordMistake(logs.RepublishedEvent, line), cause, info.Fields())
 }
 
 // InstalledTwice warns that a message has passed through the middleware twice.
