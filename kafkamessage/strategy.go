@@ -59,10 +59,10 @@ func overrideStrategies(config *sarama.Config) watermill.LogFields {
 	return changes
 }
 
-// isCooperative reports whether a strategy can ask for cooperative rebalances. It finds the method
-// by name, since the method isn't part of the API in older Sarama versions.
+// isCooperative reports whether a strategy can ask for cooperative rebalances.
 func isCooperative(strategy sarama.BalanceStrategy) bool {
-	return strategy != nil && reflect.ValueOf(strategy).MethodByName("SupportedProtocols").IsValid()
+	_, ok := strategy.(sarama.RebalanceProtocolBalanceStrategy)
+	return ok
 }
 
 // wrapStrategy returns an [eagerStrategy] in place of a cooperative or sticky strategy, and any
