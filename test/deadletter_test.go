@@ -141,7 +141,7 @@ func TestDecodeErrorOfAnEarlierDeliveryIsIgnored(t *testing.T) {
 		inBubble(t, name, func(t *testing.T) {
 			newLetter := func(ctx context.Context) *message.Message {
 				letter := message.NewMessageWithContext(ctx, test.uuid, nil)
-				letter.Metadata = message.Metadata{"idempotency_unreadable": "no schema", "kafka_unreadable": "no schema", "handler_poisoned": "bill"}
+				letter.Metadata = message.Metadata{"idempotency_unreadable": "no schema", "kafka_unreadable": "no schema", "reason_poisoned": "refused"}
 				maps.Copy(letter.Metadata, test.headers)
 				return letter
 			}
