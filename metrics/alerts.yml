@@ -107,7 +107,7 @@ groups:
 
         Impact: The event is in your dead-letter queue. If you don't have one, the broker keeps redelivering the event.
 
-        1. Find the error in the library's web UI and fix the cause. If the event is blocking its queue, see "A queue or partition is blocked" (docs/troubleshooting.md#a-queue-or-partition-is-blocked).
+        1. Find the error with `idempotency status` and fix the cause. If the event is blocking its queue, see "A queue or partition is blocked" (docs/troubleshooting.md#a-queue-or-partition-is-blocked).
         2. Replay the event as described in "Replay dead letters" (docs/guides/operate.md#replay-dead-letters). The alert clears on its own after 15 minutes, even if the event is still in the dead-letter queue.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydeadletter
   - alert: IdempotencyFinalFailures
@@ -157,7 +157,7 @@ groups:
 
         Impact: The parked events are delayed, but not lost.
 
-        1. Find the error in the library's web UI. If a deployment caused it, roll back. If a dependency is down, get it running again.
+        1. Find the error with `idempotency status`. If a deployment caused it, roll back. If a dependency is down, get it running again.
         2. Run `idempotency retry-all SUBSCRIBER`, replacing SUBSCRIBER with this alert's `name` label.
         3. If the payload is malformed, see "Correct a malformed event" (docs/guides/correct.md).
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedmany
@@ -175,7 +175,7 @@ groups:
 
         Impact: The event is delayed, along with any later events that have the same ordering key.
 
-        1. Find the error in the library's web UI, fix the cause and retry the event.
+        1. Find the error with `idempotency status`, fix the cause and retry the event.
         2. If the payload is malformed, see "Correct a malformed event" (docs/guides/correct.md).
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedlong
   - alert: IdempotencyParkedStuck
@@ -191,7 +191,7 @@ groups:
 
         Impact: The event will remain parked until you retry or discard it, and it usually blocks later events with the same ordering key.
 
-        1. Find the error in the library's web UI, fix the cause and retry the event. Discard the event only if you're sure it isn't needed.
+        1. Find the error with `idempotency status`, fix the cause and retry the event. Discard the event only if you're sure it isn't needed.
         2. If the payload is malformed, see "Correct a malformed event" (docs/guides/correct.md).
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedstuck
   - alert: IdempotencyParkedUnserved

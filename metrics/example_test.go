@@ -39,7 +39,7 @@ func Example() {
 	check(err)
 	idem.Install(router)
 	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, watermill.NopLogger{})
-	router.AddConsumerHandler("shipping", "orders", broker, func(*message.Message) error { return nil })
+	router.AddConsumerHandler("label", "orders", broker, func(*message.Message) error { return nil })
 	go func() { check(router.Run(context.Background())) }()
 	<-router.Running()
 	for range 3 {
@@ -57,8 +57,8 @@ func Example() {
 		}
 	}
 	// Output:
-	// idempotency_attempts_total{outcome="duplicate",subscriber="shipping",topic="orders"} 2
-	// idempotency_attempts_total{outcome="processed",subscriber="shipping",topic="orders"} 1
+	// idempotency_attempts_total{outcome="duplicate",subscriber="shipping.label",topic="orders"} 2
+	// idempotency_attempts_total{outcome="processed",subscriber="shipping.label",topic="orders"} 1
 }
 
 func check(err error) {

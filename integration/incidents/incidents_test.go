@@ -37,7 +37,7 @@ const (
 var incidents = map[string]incident{
 	// Failed and parked events.
 	"FloodOfFinalFailures": {
-		begin: rejectOrdersFromAbroad, minutes: 3,
+		begin: rejectOrdersFromAbroad, minutes: 3, metrics: sums{"final_failures_total": 31},
 		alerts: "FinalFailures", problems: counts{"final-failures": 31}, log: "422 Unprocessable Entity",
 		repair: reprocessOrdersFromAbroad,
 	},

@@ -92,7 +92,7 @@ var deadLetterAlert = &alert{
 	problem: "An event failed every attempt or was rejected, for example because it has no valid event ID.",
 	impact:  "The event is in your dead-letter queue. If you don't have one, the broker keeps redelivering the event.",
 	steps: []string{
-		"Find the error in the library's web UI and fix the cause. If the event is blocking its queue, " +
+		"Find the error with `idempotency status` and fix the cause. If the event is blocking its queue, " +
 			"see [A queue or partition is blocked](troubleshooting.md#a-queue-or-partition-is-blocked).",
 		"Replay the event as described in [Replay dead letters](guides/operate.md#replay-dead-letters). " +
 			"The alert clears on its own after 15 minutes, even if the event is still in the dead-letter queue.",

@@ -15,7 +15,7 @@ var parkedManyAlert = &alert{
 		"and the handler has parked more than 10% of its recent events (set them aside in the database).",
 	impact: "The parked events are delayed, but not lost.",
 	steps: []string{
-		"Find the error in the library's web UI. If a deployment caused it, roll back. " +
+		"Find the error with `idempotency status`. If a deployment caused it, roll back. " +
 			"If a dependency is down, get it running again.",
 		"Run `idempotency retry-all SUBSCRIBER`, replacing SUBSCRIBER with this alert's `name` label.",
 		correctPayloadStep,
@@ -33,7 +33,7 @@ var parkedLongAlert = &alert{
 	problem: "An event has been parked (set aside in the database, unprocessed) for more than 30 minutes.",
 	impact:  "The event is delayed, along with any later events that have the same ordering key.",
 	steps: []string{
-		"Find the error in the library's web UI, fix the cause and retry the event.",
+		"Find the error with `idempotency status`, fix the cause and retry the event.",
 		correctPayloadStep,
 	},
 }
@@ -51,7 +51,7 @@ var parkedStuckAlert = &alert{
 	impact: "The event will remain parked until you retry or discard it, " +
 		"and it usually blocks later events with the same ordering key.",
 	steps: []string{
-		"Find the error in the library's web UI, fix the cause and retry the event. " +
+		"Find the error with `idempotency status`, fix the cause and retry the event. " +
 			"Discard the event only if you're sure it isn't needed.",
 		correctPayloadStep,
 	},

@@ -49,6 +49,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"BlockedOutbox":                   blockedOutbox,
 		"Erasure":                         erasure,
 		"SearchForAPart":                  searchForAPart,
+		"HiddenErrors":                    hiddenErrors,
 		"QuietHandlers":                   quietHandlers,
 		"HabituallyQuietHandlers":         habituallyQuietHandlers,
 		"FloodsAreToldFromDeclines":       floodsAreToldFromDeclines,

@@ -210,7 +210,8 @@ func testOperatorsOfShards(t *testing.T, s Shop) {
 	}
 
 	page := httptest.NewRecorder()
-	operator.Handler(store, nil).ServeHTTP(page, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/?event=E-7", nil))
+	everybody := func(*http.Request) (string, bool) { return "ann", true }
+	operator.Handler(store, everybody).ServeHTTP(page, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/?event=E-7", nil))
 
 	require.Equal(t, http.StatusOK, page.Code)
 	for _, found := range []string{page.Body.String(), run("event", "E-7")} {
