@@ -70,7 +70,7 @@ func (t *tx) tryCommit(ctx context.Context, produced []*message.Message) (commit
 	t.queueClaimCheck(batch)
 	t.queueProduced(batch, produced)
 	batch.Queue("commit")
-	return attempt, t.conn.SendBatch(ctx, batch).Close()
+	return attempt, t.sendLast(ctx, batch)
 }
 
 // queueClaimCheck queues a statement that fails the rest of the batch if the claim's transaction
@@ -120,5 +120,11 @@ func (t *tx) storeProducedSeparately(ctx context.Context, produced []*message.Me
 
 	batch := &pgx.Batch{}
 	t.queueProduced(batch, produced)
-	return t.conn.SendBatch(ctx, batch).Close()
+	return t.sendLast(ctx, batch)
+}
+
+// sendLast sends a batch after the handler has returned, when a goroutine that it left behind may
+// still be scanning.
+func (t *tx) sendLast(ctx context.Context, batch *pgx.Batch) error {
+	return t.types.locked(func() error { return t.conn.SendBatch(ctx, batch).Close() })
 }

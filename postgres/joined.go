@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
@@ -45,7 +46,7 @@ func (j joinedTx) Query(ctx context.Context, query string, args ...any) (pgx.Row
 		if err != nil {
 			return err
 		}
-		buffered = bufferRows(j.eventTx.EventTx, rows)
+		buffered = bufferRows(j.eventTx, rows)
 		return buffered.err
 	})
 
@@ -59,26 +60,11 @@ func (j joinedTx) QueryRow(ctx context.Context, query string, args ...any) pgx.R
 	return firstRow{rows: rows}
 }
 
-// CopyFrom implements [pgx.Tx].
-func (j joinedTx) CopyFrom(
-	ctx context.Context,
-	table pgx.Identifier,
-	columns []string,
-	source pgx.CopyFromSource,
-) (int64, error) {
-	var copied int64
-	err := j.run(ctx, "copy", func() (err error) {
-		copied, err = j.Tx.CopyFrom(ctx, table, columns, source)
-		return err
-	})
-	return copied, err
-}
-
 // SendBatch implements [pgx.Tx].
 func (j joinedTx) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
 	var results *bufferedResults
 	err := j.run(ctx, batchSQL(batch), func() (err error) {
-		results, err = sendAndBuffer(ctx, j.eventTx.EventTx, j.Tx, batch)
+		results, err = sendAndBuffer(ctx, j.eventTx, j.Tx, batch)
 
 		// pgx closes the connection if it has already queued the statements before the bad value.
 		if isEncodingError(err) && j.Tx.Conn().IsClosed() {
@@ -130,7 +116,7 @@ func (j joinedTx) run(ctx context.Context, text string, execute func() error) er
 	// Package handlertx doesn't import pgx, but has to recognize a deferred Rollback after Commit
 	// as harmless. So ErrTxClosed is translated to its database/sql equivalent and back.
 	err := j.eventTx.Run(ctx, j.source, text, nil, func() error {
-		err := execute()
+		err := fault.Usable(j.eventTx.types.locked(execute))
 		if errors.Is(err, pgx.ErrTxClosed) {
 			return sql.ErrTxDone
 		}

@@ -6,8 +6,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-
-	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 )
 
 var errNoResult = errors.New("the batch has no more results")
@@ -36,7 +34,7 @@ type bufferedResults struct {
 // fails.
 func sendAndBuffer(
 	ctx context.Context,
-	event *handlertx.EventTx,
+	event *tx,
 	pgxTx pgx.Tx,
 	batch *pgx.Batch,
 ) (*bufferedResults, error) {
@@ -64,7 +62,7 @@ func detachCallbacks(batch *pgx.Batch) []func(pgx.BatchResults) error {
 
 // bufferUntilError reads up to count results. It stops at the first error, which sent.Close returns
 // again.
-func bufferUntilError(event *handlertx.EventTx, sent pgx.BatchResults, count int) []*bufferedRows {
+func bufferUntilError(event *tx, sent pgx.BatchResults, count int) []*bufferedRows {
 	var results []*bufferedRows
 	for range count {
 		rows, err := sent.Query()
@@ -103,6 +101,7 @@ func (r *bufferedResults) QueryRow() pgx.Row {
 
 func (r *bufferedResults) Exec() (pgconn.CommandTag, error) {
 	rows, err := r.Query()
+	rows.Close()
 	return rows.CommandTag(), err
 }
 
@@ -114,6 +113,9 @@ func (r *bufferedResults) Close() error {
 		r.captureError()
 	}
 
+	for _, skipped := range r.results[r.consumed:] {
+		skipped.Close()
+	}
 	r.consumed = len(r.results)
 	return r.err
 }
@@ -123,6 +125,7 @@ func (r *bufferedResults) Close() error {
 func (r *bufferedResults) consumeNext() error {
 	hasCallback := r.consumed < len(r.callbacks) && r.callbacks[r.consumed] != nil
 	if !hasCallback {
+		r.results[r.consumed].Close()
 		r.consumed++
 		return nil
 	}

@@ -34,6 +34,11 @@ func (t *tx) release(ctx context.Context) error {
 	defer t.store.limit.Release()
 	defer conn.Release()
 
+	// Rows that are still open get the connection's type map to themselves.
+	if t.types.borrowers.Load() > 0 {
+		defer func() { _ = conn.Conn().Close(ctx) }() // The socket is closed even if this fails.
+	}
+
 	if !t.mayHoldSessionLocks && conn.Conn().PgConn().TxStatus() == txStatusIdle {
 		return nil
 	}

@@ -8,8 +8,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
-
-	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 )
 
 var errNoCurrentRow = errors.New("no current row; call Next first, and check that it returns true")
@@ -20,7 +18,10 @@ var errNoCurrentRow = errors.New("no current row; call Next first, and check tha
 type bufferedRows struct {
 	// conn and event are nil if the rows only carry an error.
 	conn  *pgx.Conn
-	event *handlertx.EventTx
+	event *tx
+
+	// decoder is nil if there are no columns.
+	decoder *decoder
 
 	fields    []pgconn.FieldDescription
 	tag       pgconn.CommandTag
@@ -34,30 +35,47 @@ var _ pgx.Rows = (*bufferedRows)(nil)
 // rawRow holds a row's values in wire format. A nil value is NULL.
 type rawRow [][]byte
 
-// bufferRows reads rows to the end and closes them.
-func bufferRows(event *handlertx.EventTx, rows pgx.Rows) *bufferedRows {
+// bufferRows reads rows to the end and closes them. The event's type map must be locked.
+func bufferRows(event *tx, rows pgx.Rows) *bufferedRows {
 	r := &bufferedRows{conn: rows.Conn(), event: event, fields: slices.Clone(rows.FieldDescriptions())}
 	for rows.Next() {
-		// Make a deep copy, because pgx reuses the memory for the next row.
-		row := slices.Clone(rows.RawValues())
-		for i, value := range row {
-			row[i] = slices.Clone(value)
-		}
-		r.remaining = append(r.remaining, row)
+		r.remaining = append(r.remaining, cloneRow(rows.RawValues()))
 	}
 	rows.Close()
 
-	// pgx builds part of the type map on first use. Trigger that now, because Scan may read the map
-	// while another goroutine is using the connection.
-	r.TypeMap().TypeForValue(nil)
-
 	r.tag = rows.CommandTag()
 	r.err = rows.Err()
+	if len(r.fields) > 0 {
+		r.decoder = newDecoder(&event.types, r.fields)
+	}
+	if len(r.remaining) == 0 || r.err != nil {
+		r.Close()
+	}
 	return r
+}
+
+// cloneRow makes a deep copy, because pgx reuses the memory for the next row.
+func cloneRow(values [][]byte) rawRow {
+	size := 0
+	for _, value := range values {
+		size += len(value)
+	}
+
+	row := make(rawRow, len(values))
+	data := make([]byte, 0, size)
+	for i, value := range values {
+		if value != nil {
+			start := len(data)
+			data = append(data, value...)
+			row[i] = slices.Clip(data[start:])
+		}
+	}
+	return row
 }
 
 func (r *bufferedRows) Next() bool {
 	if len(r.remaining) == 0 || r.err != nil {
+		r.Close()
 		return false
 	}
 
@@ -78,6 +96,9 @@ func (r *bufferedRows) Scan(dest ...any) error {
 		}
 	}
 
+	if len(r.current) > 0 {
+		r.decoder.adoptDefaults(dest)
+	}
 	r.err = pgx.ScanRow(r.TypeMap(), r.fields, r.current, dest...)
 	return r.err
 }
@@ -110,7 +131,11 @@ func (r *bufferedRows) Values() ([]any, error) {
 }
 
 func (r *bufferedRows) Close() {
+	r.current = nil
 	r.remaining = nil
+	if r.decoder != nil {
+		r.decoder.close()
+	}
 }
 
 func (r *bufferedRows) Err() error {
@@ -130,10 +155,10 @@ func (r *bufferedRows) RawValues() [][]byte {
 }
 
 func (r *bufferedRows) TypeMap() *pgtype.Map {
-	if r.isErrorOnly() {
+	if r.decoder == nil {
 		return nil
 	}
-	return r.conn.TypeMap()
+	return r.decoder.own
 }
 
 func (r *bufferedRows) Conn() *pgx.Conn {
@@ -148,12 +173,14 @@ func (r *bufferedRows) isErrorOnly() bool {
 	return r.conn == nil
 }
 
-// firstRow implements [pgx.Row] on top of buffered rows, which don't need to be closed.
+// firstRow implements [pgx.Row] on top of buffered rows.
 type firstRow struct {
 	rows pgx.Rows
 }
 
 func (r firstRow) Scan(dest ...any) error {
+	defer r.rows.Close()
+
 	if r.rows.Next() {
 		return r.rows.Scan(dest...)
 	}

@@ -1,7 +1,9 @@
 package shards_test
 
 import (
+	"context"
 	"errors"
+	"io/fs"
 	"testing"
 	"time"
 
@@ -93,4 +95,15 @@ func TestNegativeLimitReturnsNothing(t *testing.T) {
 			require.Empty(t, results)
 		})
 	}
+}
+
+func TestOpenThatReturnsANilPointerAsItsError(t *testing.T) {
+	t.Parallel()
+	open := func(context.Context, string) (shards.Shard, error) { return nil, (*fs.PathError)(nil) }
+	store, err := shards.NewLazy([]string{"acme"}, open, tenantOf)
+	require.NoError(t, err)
+
+	_, err = store.Stats(t.Context())
+
+	require.ErrorContains(t, err, "a nil *fs.PathError was returned")
 }

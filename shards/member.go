@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"sync/atomic"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
 // shardTimeout limits how long a shard may take to open or to respond to a short request, such as
@@ -66,7 +68,7 @@ func (m *member) get(ctx context.Context) (Shard, error) {
 
 	shard, err := m.open(ctx, m.name)
 	if err != nil {
-		return nil, fmt.Errorf("open: %w", err)
+		return nil, fmt.Errorf("open: %w", fault.Usable(err))
 	}
 	if shard == nil {
 		return nil, errors.New("the open function passed to NewLazy returned neither a store nor an error")

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/require"
 	"gorm.io/gorm"
 
@@ -62,6 +63,45 @@ func TestCopyFromThatPgxAbortsFailsTheAttempt(t *testing.T) {
 			require.Equal(t, 1, runs, "the failure was taken for a timeout")
 			require.Empty(t, s.takeRows(t))
 		}
+	}
+}
+
+// The handler has no retries, so only waiting for the outage gets the rows in.
+func TestOutageOfACopySourceIsWaitedOut(t *testing.T) {
+	t.Parallel()
+	s := open(t, "pgx")
+	supplierDown := idempotency.Unavailable(errors.New("supplier: 503"))
+
+	for name, c := range map[string]struct {
+		subscriberID string
+		outage       error
+		isSwallowed  bool
+	}{
+		"returned":                  {withoutOption, supplierDown, false},
+		"swallowed":                 {withoutOption, supplierDown, true},
+		"swallowed with the option": {readCommitted, supplierDown, true},
+		"another database":          {withoutOption, &pgconn.PgError{Code: "57P01"}, false},
+	} {
+		var errs []error
+		err := s.failingConsumer(t, c.subscriberID, func(ctx context.Context) error {
+			source := pgx.CopyFromSlice(2, func(i int) ([]any, error) {
+				if i == 1 && len(errs) == 0 {
+					return nil, c.outage
+				}
+				return []any{i}, nil
+			})
+			_, err := s.db.pgx.CopyFrom(ctx, pgx.Identifier{s.schema, "item"}, []string{"id"}, source)
+			errs = append(errs, err)
+			if c.isSwallowed {
+				return nil
+			}
+			return err
+		})()
+
+		require.NoError(t, err, name)
+		require.Len(t, s.takeRows(t), 2, name)
+		require.ErrorIs(t, errs[0], c.outage, name)
+		require.Equal(t, "57014", sqlstate.Of(errs[0]), name)
 	}
 }
 

@@ -1,9 +1,11 @@
 package rollback
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -27,7 +29,7 @@ import (
 
 func TestSwallowedPassingFaultIsRetried(t *testing.T) {
 	t.Parallel()
-	faults := []string{raise("40P01"), raise("55P03"), raise("57014"), raise("54000"), "select pg_terminate_backend(pg_backend_pid())"}
+	faults := []string{raise("40P01"), raise("55P03"), raise("57014"), "select pg_terminate_backend(pg_backend_pid())"}
 
 	eachClient(t, func(t *testing.T, s *service) {
 		t.Helper()
@@ -126,6 +128,54 @@ func TestValueTooLargeForAnIndexIsUndone(t *testing.T) {
 		require.Equal(t, "54000", sqlstate.Of(rejection))
 		require.Len(t, s.takeRows(t), 1)
 	})
+}
+
+// A trigger may enforce a quota with the code of one of the server's limits, but waiting won't lift it.
+func TestOwnLimitIsNoOutage(t *testing.T) {
+	t.Parallel()
+	eachClient(t, func(t *testing.T, s *service) {
+		t.Helper()
+		for state, isUndone := range map[string]bool{"54000": true, "2200H": true, "53400": false} {
+			runs := 0
+			err := s.deliver(t, readCommitted, func(ctx context.Context) {
+				runs++
+				if runs == 1 {
+					_ = s.db.exec(ctx, raise(state))
+					_ = s.db.exec(ctx, s.insert("1"))
+				}
+			})
+
+			require.Equal(t, 1, runs, state)
+			require.Equal(t, isUndone, err == nil, "%s: %v", state, err)
+			require.Equal(t, isUndone, len(s.takeRows(t)) == 1, state)
+		}
+	})
+}
+
+// limitedConn passes RAISE off as a table that has reached its maximum size, which no test can fill.
+type limitedConn struct{ net.Conn }
+
+func (c limitedConn) Read(data []byte) (int, error) {
+	n, err := c.Conn.Read(data)
+
+	// A hint makes up for the shorter name.
+	copy(data, bytes.ReplaceAll(data[:n], []byte("Rexec_stmt_raise"), []byte("Rmdextend\x00Hlimit")))
+	return n, err
+}
+
+func TestSwallowedServerLimitIsRetried(t *testing.T) {
+	t.Parallel()
+	s := open(t, "pgx")
+	config := s.wire.Config(t, 3)
+	dial := config.ConnConfig.DialFunc
+	config.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		return limitedConn{conn}, err
+	}
+	s.pool = pgtest.Open(t, config)
+	s.openPostgres(t)
+
+	s.requireRetryAfter(t, func(ctx context.Context) error { return s.db.exec(ctx, raise("54000")) })
 }
 
 func TestSwallowedHandWrittenTimeoutIsRetried(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"weak"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
 const (
@@ -126,6 +127,7 @@ func connectInTime[Conn any](
 	}
 
 	conn, err := connect(ctx)
+	err = fault.Usable(err) // It may come from one of the pool's hooks.
 	if err != nil {
 		if cause := context.Cause(ctx); errors.Is(cause, idempotency.ErrSetup) {
 			return conn, cause

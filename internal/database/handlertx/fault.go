@@ -55,11 +55,12 @@ func (s *Session) Explain(err error) error {
 	explained := fmt.Errorf("%s; %s; ignored error: %w; resulting error: %w",
 		ignoredErrorText, cmp.Or(s.advice, adviceUseOption), s.lastFailure, err)
 
-	// An outage, a missing table or a used-up sequence says nothing about the event. Any other server
-	// error means that the database rejected the event's data.
+	// An outage, whether here or in the source of a COPY, a missing table or a used-up sequence says
+	// nothing about the event. Any other server error means that the database rejected its data.
 	isServerError := sqlstate.Of(s.lastFailure) != ""
 	isDataRejected := isServerError && s.Judge(s.lastFailure) == idempotency.FaultHandler && !s.MayBeDirty()
-	if !isDataRejected || sqlstate.IsOutOfIDs(s.lastFailure) {
+	isSourceDown := errors.Is(s.lastFailure, idempotency.ErrUnavailable)
+	if !isDataRejected || isSourceDown || sqlstate.IsOutOfIDs(s.lastFailure) {
 		return explained
 	}
 

@@ -86,7 +86,7 @@ func TestServerLimitsAreToldFromLargeValues(t *testing.T) {
 	}
 
 	for _, err := range []error{
-		raisedBy("_bt_check_third_page"), raisedBy("index_form_tuple_context"), raisedBy("make_tsvector"),
+		raisedBy("_bt_check_third_page"), raisedBy("index_form_tuple_context"), raisedBy("make_tsvector"), raisedBy("exec_stmt_raise"),
 		&pgconn.PgError{Code: "54001"}, numbered(1406), errors.New("54000"),
 	} {
 		require.False(t, sqlstate.MayBeServerLimit(err), "%#v", err)

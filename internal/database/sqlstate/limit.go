@@ -32,8 +32,8 @@ func MayBeServerLimit(err error) bool {
 		// A table or index has reached its maximum size.
 		return true
 
-	case "", "exec_stmt_raise", "dblink_res_error", "pgfdw_report_error", "pgfdw_report_internal", "ReportResultError":
-		// A proxy, PL/pgSQL, dblink, postgres_fdw or Citus has passed the error on without its origin.
+	case "", "dblink_res_error", "pgfdw_report_error", "pgfdw_report_internal", "ReportResultError":
+		// A proxy, dblink, postgres_fdw or Citus has passed the error on without its origin.
 		return true
 
 	default:
@@ -54,5 +54,11 @@ func IsOutOfIDs(err error) bool {
 
 	number, _ := drivers.MySQLCode(err)
 	isMySQL := number == autoIncrementOutOfRange || number == autoIncrementReadFailed || number == sequenceRunOut
-	return isMySQL || Of(err) == sequenceLimitExceeded
+	return isMySQL || (Of(err) == sequenceLimitExceeded && !isRaised(err))
+}
+
+// isRaised reports whether err comes from RAISE in PL/pgSQL, as when a trigger enforces a quota of
+// its own. A bare RAISE, which passes on an error that was caught, keeps the error's origin.
+func isRaised(err error) bool {
+	return drivers.PostgreSQLRoutine(err) == "exec_stmt_raise"
 }

@@ -3,6 +3,8 @@
 package sqlstate
 
 import (
+	"errors"
+
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 )
@@ -17,11 +19,12 @@ const (
 	UndefinedTable        = "42P01"
 	LockNotAvailable      = "55P03"
 
-	featureNotSupported = "0A000"
-	notNullViolation    = "23502"
-	limitExceeded       = "54000"
-	queryCanceled       = "57014"
-	generalError        = "HY000"
+	featureNotSupported        = "0A000"
+	notNullViolation           = "23502"
+	configurationLimitExceeded = "53400"
+	limitExceeded              = "54000"
+	queryCanceled              = "57014"
+	generalError               = "HY000"
 )
 
 // These are the SQLSTATE classes that are checked for individually.
@@ -114,10 +117,18 @@ func Fault(err error) idempotency.Fault {
 	}
 
 	if IsCopyAborted(err) {
+		// The source may have been reading from another database.
+		var source *CopySourceError
+		if errors.As(err, &source) {
+			return Fault(source.Cause)
+		}
 		return handler
 	}
 
 	code := Of(err)
+	if code == configurationLimitExceeded && isRaised(err) {
+		return handler
+	}
 	if fault, ok := faults[code]; ok {
 		return fault
 	}
@@ -171,6 +182,24 @@ func IsLockTimeout(err error) bool {
 // a row. PostgreSQL reports that with the same SQLSTATE as a timeout.
 func IsCopyAborted(err error) bool {
 	return Of(err) == queryCanceled && drivers.PostgreSQLRoutine(err) == "CopyGetData"
+}
+
+// CopySourceError is the error of a COPY whose source has failed.
+type CopySourceError struct {
+	// Response is the driver's error, which normally quotes Cause.
+	Response error
+
+	// Cause is the source's own error.
+	Cause error
+}
+
+func (e *CopySourceError) Error() string {
+	return e.Response.Error()
+}
+
+// Unwrap puts Response first, so that its SQLSTATE is the one that [Of] finds.
+func (e *CopySourceError) Unwrap() []error {
+	return []error{e.Response, e.Cause}
 }
 
 // class returns the class of a SQLSTATE, which is its first two characters.

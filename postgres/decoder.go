@@ -1,0 +1,246 @@
+package postgres
+
+import (
+	"database/sql/driver"
+	"reflect"
+	"sync"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
+)
+
+// Scanning writes to the caches of a type map and its codecs, which have no locks. On a pool, rows
+// have a connection and its map to themselves. Buffered rows don't, since the connection goes on to
+// other goroutines' statements, and then back to the pool.
+//
+// Locking each scan would deadlock a sql.Scanner that runs a query, so each result gets a map of its
+// own instead. Only a codec that we don't know how to copy is shared, under a lock.
+
+// builtinTypes has only the types that every map starts with. It's never written to.
+var builtinTypes = pgtype.NewMap()
+
+// connTypes is the type map of an event's connection.
+type connTypes struct {
+	*pgtype.Map
+
+	// mu is held while a statement may encode its arguments, and while a [lockedCodec] decodes. Take
+	// it after the session's mutex.
+	mu sync.Mutex
+
+	// borrowers counts the open results that still need the map. The pool's next user wouldn't take
+	// mu, so the connection can't be reused while there are any.
+	borrowers atomic.Int32
+}
+
+// locked calls use while no other goroutine is using the map.
+func (c *connTypes) locked(use func() error) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	return use()
+}
+
+// decoder decodes one result just as its connection would. Like rows, it's not safe for concurrent
+// use.
+type decoder struct {
+	own  *pgtype.Map
+	conn *connTypes
+
+	isBorrowing    bool
+	hasUnknownType bool
+}
+
+// newDecoder must be called with conn.mu held. Close the decoder when the result has been read.
+func newDecoder(conn *connTypes, fields []pgconn.FieldDescription) *decoder {
+	d := &decoder{own: pgtype.NewMap(), conn: conn}
+	d.own.TryWrapScanPlanFuncs = conn.TryWrapScanPlanFuncs
+	d.own.TryWrapEncodePlanFuncs = conn.TryWrapEncodePlanFuncs
+
+	for _, field := range fields {
+		d.adopt(field.DataTypeOID)
+	}
+
+	// The first call builds an index, so that adoptDefaults only has to read it.
+	conn.TypeForValue(nil)
+	return d
+}
+
+// adopt makes the decoder handle a type, and the types it contains, as the connection does.
+func (d *decoder) adopt(oid uint32) {
+	builtin, _ := builtinTypes.TypeForOID(oid)
+	if current, _ := d.own.TypeForOID(oid); current != builtin {
+		return
+	}
+
+	original, isKnown := d.conn.TypeForOID(oid)
+	if !isKnown {
+		d.hasUnknownType = true
+		d.borrow()
+		return
+	}
+	if detached := d.detach(original); detached != builtin {
+		d.own.RegisterType(detached)
+	}
+}
+
+// detach returns a type that decodes like t, but is safe to use while the connection uses t. That's
+// t itself if its codec has no state.
+func (d *decoder) detach(t *pgtype.Type) *pgtype.Type {
+	with := func(codec pgtype.Codec) *pgtype.Type {
+		return &pgtype.Type{Name: t.Name, OID: t.OID, Codec: codec}
+	}
+
+	switch codec := t.Codec.(type) {
+	case *pgtype.EnumCodec:
+		return with(&pgtype.EnumCodec{})
+
+	case *pgtype.ArrayCodec:
+		// An array both looks its element up in the map, and calls the element's codec directly.
+		d.adopt(codec.ElementType.OID)
+		if element := d.detach(codec.ElementType); element != codec.ElementType {
+			array := *codec
+			array.ElementType = element
+			return with(&array)
+		}
+
+	case *pgtype.RangeCodec:
+		d.adopt(codec.ElementType.OID)
+
+	case *pgtype.MultirangeCodec:
+		d.adopt(codec.ElementType.OID)
+		return with(&pgtype.MultirangeCodec{ElementType: d.detach(codec.ElementType)})
+
+	case *pgtype.CompositeCodec:
+		for _, field := range codec.Fields {
+			d.adopt(field.Type.OID)
+		}
+
+	case pgtype.RecordCodec:
+		d.borrow()
+		return with(recordCodec{decoder: d})
+
+	case *pgtype.JSONCodec, *pgtype.JSONBCodec, *pgtype.XMLCodec, *pgtype.TimestampCodec, *pgtype.TimestamptzCodec:
+		// These hold only settings.
+
+	default:
+		if !isStateless(codec) {
+			d.borrow()
+			return with(lockedCodec{Codec: codec, conn: d.conn})
+		}
+	}
+	return t
+}
+
+// isStateless reports whether a codec or a plan is one of pgx's own, and has no fields.
+func isStateless(value any) bool {
+	t := reflect.Indirect(reflect.ValueOf(value)).Type()
+	return t.Size() == 0 && t.PkgPath() == reflect.TypeFor[pgtype.Map]().PkgPath()
+}
+
+// adoptDefaults copies the connection's RegisterDefaultPgType settings for the destinations of a
+// scan. pgx falls back on those if it doesn't know a column's type.
+func (d *decoder) adoptDefaults(dests []any) {
+	if !d.hasUnknownType {
+		return
+	}
+
+	for _, dest := range dests {
+		for t := reflect.TypeOf(dest); t != nil && t.Kind() == reflect.Pointer && t.Name() == ""; t = t.Elem() {
+			value := reflect.Zero(t).Interface()
+			want, hasDefault := d.conn.TypeForValue(value)
+			if got, ok := d.own.TypeForValue(value); hasDefault && (!ok || got.OID != want.OID) {
+				d.adopt(want.OID)
+				d.own.RegisterDefaultPgType(value, want.Name)
+			}
+		}
+	}
+}
+
+// borrow records that the decoder needs the connection's map until it's closed.
+func (d *decoder) borrow() {
+	if !d.isBorrowing {
+		d.isBorrowing = true
+		d.conn.borrowers.Add(1)
+	}
+}
+
+func (d *decoder) close() {
+	if d.isBorrowing {
+		d.isBorrowing = false
+		d.conn.borrowers.Add(-1)
+	}
+}
+
+// recordCodec decodes anonymous records, whose fields' types appear only in their values.
+type recordCodec struct {
+	pgtype.RecordCodec
+
+	decoder *decoder
+}
+
+func (c recordCodec) PlanScan(m *pgtype.Map, oid uint32, format int16, target any) pgtype.ScanPlan {
+	plan := c.RecordCodec.PlanScan(m, oid, format, target)
+	if plan == nil {
+		return nil
+	}
+	return scanPlanFunc(func(src []byte, target any) error {
+		c.adoptFields(src)
+		return plan.Scan(src, target)
+	})
+}
+
+func (c recordCodec) DecodeValue(m *pgtype.Map, oid uint32, format int16, src []byte) (any, error) {
+	if format == pgtype.BinaryFormatCode {
+		c.adoptFields(src)
+	}
+	return c.RecordCodec.DecodeValue(m, oid, format, src)
+}
+
+func (c recordCodec) adoptFields(src []byte) {
+	for fields := pgtype.NewCompositeBinaryScanner(c.decoder.own, src); fields.Next(); {
+		c.decoder.adopt(fields.OID())
+	}
+}
+
+// lockedCodec decodes with a codec of the user's, which may keep state or look up other types. It
+// therefore gets the connection's map, and the lock. pgx calls a sql.Scanner only after
+// DecodeDatabaseSQLValue has returned, so the Scanner is free to run a query.
+type lockedCodec struct {
+	pgtype.Codec
+
+	conn *connTypes
+}
+
+func (c lockedCodec) PlanScan(_ *pgtype.Map, oid uint32, format int16, target any) pgtype.ScanPlan {
+	c.conn.mu.Lock()
+	defer c.conn.mu.Unlock()
+
+	plan := c.Codec.PlanScan(c.conn.Map, oid, format, target)
+	if plan == nil || isStateless(plan) {
+		return plan
+	}
+	return scanPlanFunc(func(src []byte, target any) error {
+		return c.conn.locked(func() error { return plan.Scan(src, target) })
+	})
+}
+
+func (c lockedCodec) DecodeValue(_ *pgtype.Map, oid uint32, format int16, src []byte) (any, error) {
+	c.conn.mu.Lock()
+	defer c.conn.mu.Unlock()
+
+	return c.Codec.DecodeValue(c.conn.Map, oid, format, src)
+}
+
+func (c lockedCodec) DecodeDatabaseSQLValue(_ *pgtype.Map, oid uint32, format int16, src []byte) (driver.Value, error) {
+	c.conn.mu.Lock()
+	defer c.conn.mu.Unlock()
+
+	return c.Codec.DecodeDatabaseSQLValue(c.conn.Map, oid, format, src)
+}
+
+type scanPlanFunc func(src []byte, target any) error
+
+func (f scanPlanFunc) Scan(src []byte, target any) error {
+	return f(src, target)
+}
