@@ -272,6 +272,17 @@ func (w *wire) open(t *testing.T, options string, size int) sqltest.Backend {
 	return sqltest.Open(t, db, sqlstore.MySQL(), config.DBName)
 }
 
+// openWithoutLevel is like open, but the store has no WithIsolation, which can cost a round trip.
+func (w *wire) openWithoutLevel(t *testing.T, options string, size int) sqltest.Backend {
+	t.Helper()
+	b := w.open(t, dbtest.ReadCommittedOption(t)+"&"+options, size)
+	store, err := sqlstore.New(t.Context(), b.Pool, b.Dialect)
+	require.NoError(t, err)
+	b.Store = store
+	t.Cleanup(func() { require.NoError(t, store.DB().Close()) })
+	return b
+}
+
 type wireConn struct {
 	net.Conn
 	wire *wire
@@ -327,7 +338,7 @@ func TestMySQLRoundTrips(t *testing.T) {
 			// On a real clock, a slow claim would look as if it had waited, and be repeated.
 			dbtest.MySQL.Simulate(t, func(t *testing.T) {
 				var w wire
-				b := w.open(t, options, 1)
+				b := w.openWithoutLevel(t, options, 1)
 				requests := func(do func()) int64 {
 					before := w.requests.Load()
 					do()

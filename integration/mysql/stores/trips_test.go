@@ -29,7 +29,7 @@ func TestRoundTripsOfARouter(t *testing.T) {
 		t.Run(options, func(t *testing.T) {
 			t.Parallel()
 			var w wire
-			b := w.open(t, options, 4)
+			b := w.openWithoutLevel(t, options, 4)
 
 			trips := pooltest.CountTrips(t, b.Store, pooltest.WaysOf(t, b), func(do func()) int {
 				before := w.requests.Load()
