@@ -243,6 +243,20 @@ func TestStableKeysThatReplaceEachOther(t *testing.T) {
 		require.Len(t, s.charges, 2)
 	})
 
+	inBubble(t, "NewKeysInAnyOrderAfterEachFailure", func(t *testing.T) {
+		for range 20 {
+			s := openShop(t, idempotency.WithRetries(0))
+
+			for try := range 6 {
+				keys := func() []string { return shuffledKeys(fmt.Sprint("try-", try), 8) }
+				require.ErrorIs(t, s.deliverKeys(order("1"), keys, errPaper), errPaper)
+				wait(time.Second)
+			}
+
+			require.Len(t, s.charges, 6*8)
+		}
+	})
+
 	inBubble(t, "TrialOutlastsATimeout", func(t *testing.T) {
 		s := openShop(t, idempotency.WithRetries(0))
 
@@ -386,7 +400,7 @@ func TestCallWaitsOnlyForMissingProof(t *testing.T) {
 		"LastUnprovenCall":        {"a, b, c, d", []int{1, 2, 3, 5}, false},
 		"AbandonedKey":            {"a, b, c, x, d", []int{1, 2, 3, 6}, true},
 		"StableKeys":              {"a, b, c, d, d, e, e, e, f", []int{1, 2, 3, 5, 8, 10}, false},
-		"InterruptedTrial":        {"a, b, c, d, d, e, e, x, e", []int{1, 2, 3, 5, 11}, true},
+		"InterruptedTrial":        {"a, b, c, d, d, e, e, x, e", []int{1, 2, 3, 5, 9}, true},
 		"RandomAfterStableKeys":   {"a, b, c, d, d, e, e, e, x, y, f", []int{1, 2, 3, 5, 8, 12}, true},
 		"LatestCallIsAskedAgain":  {"a, b, c, d, c d", []int{1, 2, 3, 5}, false},
 		"DroppedCallIsAskedAgain": {"a, b, c, a d, e", []int{1, 2, 3, 4, 6}, false},

@@ -61,6 +61,10 @@ type series struct {
 	// trial is for the key that the latest run asked for in vain, if any.
 	trial trial
 
+	// begunTrials has the trials since the latest call. With calls in random order, a key may need
+	// several runs to appear again.
+	begunTrials map[ID]trial
+
 	// stableFor has the length of the latest trial that was passed, by call name.
 	stableFor map[string]time.Duration
 
@@ -68,8 +72,8 @@ type series struct {
 	err error
 }
 
-// trial is a wait between two runs that both ask for the same key. The key passes if the run after
-// the wait asks for it too.
+// trial is a wait after two runs that both ask for the same key. The key passes if a run after the
+// wait asks for it too.
 type trial struct {
 	id ID
 
@@ -80,11 +84,12 @@ type trial struct {
 
 func newSeries() *series {
 	return &series{
-		began:      time.Now(),
-		stableFor:  make(map[string]time.Duration),
-		firstAsked: make(map[ID]int),
-		lastAsked:  make(map[ID]int),
-		rerunsLeft: limits.MaxSuspectRuns,
+		began:       time.Now(),
+		begunTrials: make(map[ID]trial),
+		stableFor:   make(map[string]time.Duration),
+		firstAsked:  make(map[ID]int),
+		lastAsked:   make(map[ID]int),
+		rerunsLeft:  limits.MaxSuspectRuns,
 	}
 }
 
@@ -164,6 +169,7 @@ func (s *series) recordMade(id ID) {
 
 	s.latest = id
 	s.trial = trial{}
+	clear(s.begunTrials)
 	s.lastAsked[id] = s.run
 	s.rerunsLeft += limits.SuspectRunsPerCall
 }
@@ -207,10 +213,19 @@ func (s *series) failLocked() {
 
 	s.firstAsked = make(map[ID]int)
 	s.trial = trial{}
+	clear(s.begunTrials)
 }
 
 // advanceTrialLocked takes the next step of id's trial, unless id can do without one.
 func (s *series) advanceTrialLocked(id ID) {
+	if begun, hasBegun := s.begunTrials[id]; hasBegun && !time.Now().Before(begun.end) {
+		s.stableFor[id.Name] = begun.length
+		s.rerunsLeft += begun.cost()
+		s.trial = trial{id: id}
+		clear(s.begunTrials)
+		return
+	}
+
 	if s.isPlausibleLocked(id) || s.trial.id != id {
 		s.trial = trial{id: id}
 		return
@@ -222,13 +237,7 @@ func (s *series) advanceTrialLocked(id ID) {
 		s.trial.length = min(time.Since(s.began)/2, limits.LongestKeyTrial)
 		s.trial.end = time.Now().Add(s.trial.length)
 		s.rerunsLeft -= s.trial.cost()
-		return
-	}
-
-	if !time.Now().Before(s.trial.end) {
-		s.stableFor[id.Name] = s.trial.length
-		s.rerunsLeft += s.trial.cost()
-		s.trial = trial{id: id}
+		s.begunTrials[id] = s.trial
 	}
 }
 
