@@ -12,6 +12,9 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
+// releasedHolder replaces the holder of a call that anyone may retry.
+const releasedHolder = "released"
+
 var _ idempotency.CallLedger = (*MemStore)(nil)
 
 // BeginCall implements [idempotency.CallLedger].
@@ -44,6 +47,13 @@ func (s *MemStore) EndCall(_ context.Context, c idempotency.CallIntent, answer [
 	defer s.mu.Unlock()
 
 	call, exists := s.calls[c.CallID]
+
+	if c.FailedHolder != "" {
+		if exists && call.holder == c.FailedHolder {
+			call.holder = releasedHolder
+		}
+		return nil, nil
+	}
 
 	// A nil answer means that this attempt wasn't executed. The record has to stay if any other
 	// attempt may have been.
@@ -186,7 +196,7 @@ func (c *memCall) allowsRetry(intent idempotency.CallIntent, now time.Time) bool
 
 	isSameRequest := bytes.Equal(c.record.Request, intent.Request)
 	isWithinRetryWindow := now.Sub(c.record.BegunAt) < intent.Repeat
-	hasOtherHolder := now.Before(c.heldUntil) && c.holder != intent.Holder
+	hasOtherHolder := now.Before(c.heldUntil) && c.holder != intent.Holder && c.holder != releasedHolder
 	return isSameRequest && isWithinRetryWindow && !hasOtherHolder
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -53,7 +54,7 @@ func (b *Breaker) Do(ctx context.Context, call func() error) error {
 		}
 	}
 
-	err := call()
+	err := fault.Usable(call())
 	b.recordResult(err, isProbe)
 	return err
 }

@@ -169,6 +169,52 @@ func TestEventThatSharesAHealthyCallIsNotParked(t *testing.T) {
 	})
 }
 
+func TestParkedCallIsRepeatedBeforeItsTimeout(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		var charges atomic.Int64
+		failures := []error{idempotency.Unavailable(errBroken), idempotency.ErrNotExecuted, errBroken, nil}
+		pay := idempotency.Call[string, string]{Name: "pay", Timeout: time.Hour, Repeat: 24 * time.Hour}
+		pay.Do = func(context.Context, string, string) (string, error) { return "", failures[charges.Add(1)-1] }
+		in := s.start(func(msg *message.Message) error {
+			_, err := pay.Once(msg.Context(), "P-1", "")
+			return err
+		})
+
+		in.ship.send("a1")
+
+		s.awaitEffects("ship", "a1")
+		require.EqualValues(t, 4, charges.Load())
+		require.Empty(t, s.log.With("may still be making this call"))
+	})
+}
+
+func TestParkedCallKeepsItsErrorWhileItWaits(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		pay := idempotency.Call[string, string]{
+			Name: "pay", Timeout: time.Hour,
+			Do:   func(context.Context, string, string) (string, error) { return "", errors.New("504 M\xfcller\x00") },
+			Find: func(context.Context, string, string) (string, error) { return "", idempotency.ErrUncertain },
+		}
+		in := s.start(func(msg *message.Message) error {
+			_, err := pay.Once(msg.Context(), "P-1", "")
+			return err
+		})
+
+		in.ship.send("a1")
+		<-time.After(5 * time.Second)
+
+		waiting := s.awaitParked(parking.Unavailable)[0]
+		require.Regexp(t, "making this call; the last attempt failed with: 504 M.+ller.$", waiting.Error)
+
+		s.exec("update %s.idempotency_call set held_until = '2000-01-01'")
+		require.Regexp(t, "may have been executed[^:]*: 504 M.+ller.$", s.awaitParked(parking.Retrying)[0].Error)
+	})
+}
+
 // payForOrder returns a handler that makes one call for each ordering key.
 func payForOrder(charges *atomic.Int64) message.NoPublishHandlerFunc {
 	pay := idempotency.Call[string, string]{Name: "pay", Do: func(context.Context, string, string) (string, error) {

@@ -179,7 +179,7 @@ func (h *messageHooks) NotPublished(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	h.publishErr = err
+	h.publishErr = fault.Usable(err)
 }
 
 // checkSubscriberID returns an error if the middleware is about to claim the event under the wrong

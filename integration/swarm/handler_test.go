@@ -86,6 +86,7 @@ func (in *instance) work(ctx context.Context, e *event, row effect) (err error) 
 		if row.receipt, err = in.payment().Once(ctx, e.payment, e.payment); err != nil {
 			in.note(in.name, asked, e.payment, row.subject)
 		} else {
+			row.receipt = strings.TrimSuffix(row.receipt, latin1)
 			in.note(in.name, gotAnswer, row.subject, row.run)
 		}
 		if !in.goesOnAfter(err) {
@@ -295,6 +296,9 @@ func (in *instance) audit(msg *message.Message) error {
 	return in.publisher.Publish(string(audited), message.NewMessageWithContext(msg.Context(), msg.UUID, []byte(subject)))
 }
 
+// latin1 ends the provider's receipts. JSON would replace it, and PostgreSQL can't store it as text.
+const latin1 = "\xfc"
+
 // payment returns the call to the provider, whose receipt is the ID of the payment.
 func (in *instance) payment() idempotency.Call[string, string] {
 	pay := idempotency.Call[string, string]{Name: "pay", Do: in.charge, Timeout: in.callTimeout()}
@@ -338,7 +342,7 @@ func (in *instance) charge(ctx context.Context, key, payment string) (receipt st
 		if !in.strikes(badProvider, 4) {
 			select {
 			case <-executed:
-				return payment, nil
+				return payment + latin1, nil
 			case <-ctx.Done():
 				// The provider is not at fault, so this excuses nothing.
 				return "", ctx.Err()

@@ -183,6 +183,9 @@ func (m *Meter) operations(ctx context.Context) []Operation {
 		{"OpenCalls", few, func() error { return dbtest.ErrorOf(m.OpenCalls(ctx, "", 0, 100)) }},
 		{"OpenCalls of a name", few, func() error { return dbtest.ErrorOf(m.OpenCalls(ctx, call.Name, 0, 100)) }},
 		{"LookupCall", 1500, func() error { return dbtest.ErrorOf(m.LookupCall(ctx, call.CallID)) }},
+		{"EndCall of a failed attempt", few, func() error {
+			return dbtest.ErrorOf(m.EndCall(ctx, idempotency.CallIntent{CallID: call.CallID, FailedHolder: "b"}, nil))
+		}},
 		{"EndCall", few, func() error {
 			return errors.Join(dbtest.ErrorOf(m.EndCall(ctx, call, nil)), dbtest.ErrorOf(m.EndCall(ctx, call, []byte("1"))))
 		}},

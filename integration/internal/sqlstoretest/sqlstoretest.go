@@ -25,6 +25,8 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"RenamedHandler":            testRenamedHandler,
 		"IgnoredErrors":             testIgnoredErrors,
 		"CallWhoseHolderTimesOut":   testCallWhoseHolderTimesOut,
+		"FailedCallIsReleased":      testFailedCallIsReleased,
+		"CallWithUnstorableData":    testCallWithUnstorableData,
 	})
 	drivers.Only("PostgreSQL SQLite MySQL-multi").Run(t, dbtest.Scenarios{
 		"SavepointsAsSQL": testSavepointsAsSQL,

@@ -8,6 +8,9 @@
 //
 // A call that has a record but no response may or may not have been executed. Unless it can be
 // repeated or looked up, it's uncertain, and an operator has to resolve it.
+//
+// The handler always gets a response by way of JSON. [Readers.CheckType], [Readers.Encode] and
+// [Decode] make sure that it loses no data on that way.
 package calls
 
 import (
@@ -34,12 +37,19 @@ type Waiter interface {
 	ReportWait(reason fault.Reason, err error)
 }
 
+// Parker knows the error with which an event was parked.
+type Parker interface {
+	// StoredError returns "" unless the delivery is the retry of a parked event.
+	StoredError(ctx context.Context) (string, error)
+}
+
 // Calls tracks one delivery's calls across the runs of its handler. It isn't safe for concurrent
 // use.
 type Calls struct {
 	*Client
 
 	Waiter Waiter
+	Parker Parker
 
 	// CanPark and IsParkedRetry determine how long the event waits for a call that another delivery
 	// is making.
@@ -90,7 +100,7 @@ type Calls struct {
 type madeCall struct {
 	request []byte
 
-	// response is nil if the call's outcome is unknown.
+	// response is nil if the call's outcome is unknown, or can't be given to the handler.
 	response []byte
 
 	// lastAskedRun is the latest run of the handler that asked for this call.

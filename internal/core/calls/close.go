@@ -47,7 +47,7 @@ func (c *Calls) Close(ctx context.Context) error {
 // flushResponse keeps trying to save the call's response.
 func (c *Calls) flushResponse(ctx context.Context, call *Pending) error {
 	return retryWrite(ctx, func() error {
-		_, err := c.Ledger.EndCall(ctx, call.Intent, call.response)
+		_, err := c.writeResponse(ctx, call)
 		return err
 	})
 }

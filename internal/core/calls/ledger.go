@@ -6,6 +6,7 @@ import (
 )
 
 // Ledger is the part of a store that records calls. The root package documents it as CallLedger.
+// An error that matches fault.ErrPermanent means that the data can never be stored.
 type Ledger interface {
 	// BeginCall asks for permission to make a call. The ledger either saves the intent and returns
 	// a nil record, or refuses by returning the existing record.
@@ -13,7 +14,7 @@ type Ledger interface {
 
 	// EndCall saves the call's response unless there already is one, and returns the saved
 	// response. A nil response deletes the record, unless an earlier attempt may have been
-	// executed.
+	// executed, or releases it if the intent has a FailedHolder.
 	EndCall(ctx context.Context, intent Intent, response []byte) ([]byte, error)
 
 	// WasBegun reports whether the call has a record.
@@ -41,6 +42,8 @@ type Intent struct {
 	Holder  string
 	Timeout time.Duration
 	Repeat  time.Duration
+
+	FailedHolder string
 }
 
 // Record is what a ledger knows about a call. The root package documents the fields at CallRecord.

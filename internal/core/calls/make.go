@@ -5,6 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/ThreeDotsLabs/watermill"
 
@@ -30,9 +34,38 @@ func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
 	c.hasLedgerFailed = kind == fault.Database && c.Ledger != nil
 	c.isRerunRequested = err == nil
 	if err != nil {
-		return kind, fault.WithCallID(call.ID, err)
+		return kind, fault.WithCallID(call.ID, c.addEarlierCause(ctx, call.ID, err))
 	}
 	return noFault, nil
+}
+
+// addEarlierCause adds the error that the call failed with before the event was parked, if err only
+// describes the consequences. Parking is about to replace the stored error with err.
+func (c *Calls) addEarlierCause(ctx context.Context, id ID, err error) error {
+	const separator = "; the last attempt failed with: "
+
+	consequences := []error{errInProgress, errBackingOff, fault.ErrUncertain}
+	isConsequence := func(text string) bool {
+		return slices.ContainsFunc(consequences, func(e error) bool { return strings.HasSuffix(text, e.Error()) })
+	}
+	if !c.IsParkedRetry || !isConsequence(err.Error()) {
+		return err
+	}
+
+	ctx, cancel := wait.Detached(ctx)
+	defer cancel()
+
+	// If the row can't be read, parking is unlikely to be able to overwrite it.
+	stored, _ := c.Parker.StoredError(ctx)
+
+	_, cause, _ := strings.Cut(stored, fault.WithCallID(id, errors.New("")).Error())
+	if _, earlier, ok := strings.Cut(cause, separator); ok {
+		cause = earlier
+	}
+	if cause == "" || isConsequence(cause) {
+		return err
+	}
+	return fmt.Errorf("%w%s%s", err, separator, strings.TrimPrefix(cause, fault.ErrUncertain.Error()+": "))
 }
 
 // complete takes the call through whichever steps it still needs.
@@ -62,6 +95,13 @@ func (c *Calls) complete(ctx context.Context, call *Pending) (fault.Kind, error)
 		if err := c.saveResponse(ctx, call); err != nil {
 			return fault.Database, err
 		}
+	}
+
+	// If the handler can't have the response, it knows as little as after an uncertain call. The
+	// next attempt then reads the ledger again, where an operator may have replaced the response.
+	if err := Decode(c.made[call.ID].response, reflect.New(call.ResponseType).Interface()); err != nil {
+		c.markPossiblyMade(call)
+		return fault.Handler, err
 	}
 	return noFault, nil
 }
@@ -94,6 +134,10 @@ func (c *Calls) obtainResponse(ctx context.Context, call *Pending) (_ fault.Kind
 	}()
 
 	existing, err := c.begin(ctx, call)
+	if errors.Is(err, fault.ErrPermanent) {
+		return fault.Handler, fmt.Errorf("the call wasn't made, because its request can't be saved; "+
+			"fix the request, or tag the field `json:\"-\"` to leave it out: %w", err)
+	}
 	if err != nil {
 		return fault.Database, err
 	}
@@ -162,6 +206,9 @@ func (c *Calls) handleFailure(ctx context.Context, call *Pending, callErr error)
 			// keeps trying, even if callErr is marked as permanent.
 			return fault.Database, errors.Join(callErr, err)
 		}
+
+		// The record is still there if an earlier attempt may have been executed.
+		c.release(ctx, call)
 		return faultKindOf(callErr), callErr
 	}
 
@@ -170,6 +217,9 @@ func (c *Calls) handleFailure(ctx context.Context, call *Pending, callErr error)
 
 	canRepeat := call.Repeat > 0
 	call.isUncertain = !canRepeat || errors.Is(callErr, fault.ErrUncertain)
+	if !call.isUncertain {
+		c.release(ctx, call)
+	}
 
 	if canRepeat || call.Find != nil {
 		return faultKindOf(callErr), callErr
@@ -186,7 +236,7 @@ func (c *Calls) saveResponse(ctx context.Context, call *Pending) error {
 	ledgerCtx, cancel := wait.Outlast(ctx, c.Closing, limits.LedgerGrace)
 	defer cancel()
 
-	saved, err := c.Ledger.EndCall(ledgerCtx, call.Intent, call.response)
+	saved, err := c.writeResponse(ledgerCtx, call)
 	if err != nil {
 		return err
 	}
@@ -194,6 +244,32 @@ func (c *Calls) saveResponse(ctx context.Context, call *Pending) error {
 	c.markMade(call, saved)
 	c.pending = nil
 	return nil
+}
+
+// writeResponse saves the call's response in the best form that the database accepts, and returns
+// the saved response. Without any, the call would block its queue, and might then be repeated.
+func (c *Calls) writeResponse(ctx context.Context, call *Pending) ([]byte, error) {
+	saved, err := c.Ledger.EndCall(ctx, call.Intent, call.response)
+	if !errors.Is(err, fault.ErrPermanent) {
+		return saved, err
+	}
+
+	// The request takes up room in the statement, and is only needed if the record has been deleted.
+	intent := call.Intent
+	intent.Request = []byte("null")
+
+	for _, form := range [][]byte{
+		call.response,
+		strconv.AppendQuote([]byte(quotedPrefix), string(call.response)),
+		strconv.AppendQuoteToASCII([]byte(quotedPrefix), string(call.response)),
+		incomplete(fmt.Sprintf("the database rejected its %d bytes", len(call.response)), nil),
+	} {
+		saved, err = c.Ledger.EndCall(ctx, intent, form)
+		if !errors.Is(err, fault.ErrPermanent) {
+			break
+		}
+	}
+	return saved, err
 }
 
 // markMade remembers a call for the handler's later runs.

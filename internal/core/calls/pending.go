@@ -17,11 +17,14 @@ import (
 type Pending struct {
 	Intent
 
-	// Do makes the call, and returns the response as JSON.
+	// Do makes the call, and returns the response in the form in which it's saved.
 	Do func(ctx context.Context) ([]byte, error)
 
 	// Find, if set, looks up the response to a call that may have been executed.
 	Find func(ctx context.Context) ([]byte, error)
+
+	// ResponseType is the Go type that the handler expects the response to have.
+	ResponseType reflect.Type
 
 	// RequestType is the request's Go type, which supplies the field names for error messages. It's
 	// nil if the request is a nil interface.

@@ -100,7 +100,7 @@ func (c *Calls) sendIntent(ctx context.Context, call *Pending) (*Record, error) 
 
 	// The ledger may have saved a record before it failed, which then has to be deleted. But if an
 	// earlier attempt may have made the call, the record could be that attempt's, and must stay.
-	mayHaveLeftRecord := err != nil && !errors.Is(err, fault.ErrSetup)
+	mayHaveLeftRecord := err != nil && !errors.Is(err, fault.ErrSetup) && !errors.Is(err, fault.ErrPermanent)
 	if mayHaveLeftRecord && c.made[call.ID] == nil {
 		c.markUnmade(call)
 	}
@@ -152,6 +152,19 @@ func (c *Calls) deleteUnmade(ctx context.Context, id ID) error {
 
 	delete(c.unmade, id)
 	return nil
+}
+
+// release lets other deliveries repeat a failed call as soon as this one could. If that fails, they
+// only have to wait for the call's Timeout.
+func (c *Calls) release(ctx context.Context, call *Pending) {
+	if call.Repeat <= 0 {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limits.LedgerGrace)
+	defer cancel()
+
+	_, _ = c.Ledger.EndCall(ctx, Intent{ID: call.ID, FailedHolder: c.holder}, nil)
 }
 
 // deleteRecord deletes a call's record by ending the call without a response.

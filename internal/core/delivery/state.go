@@ -99,6 +99,7 @@ func (d *delivery) setUp(outer *handlerctx.Context) context.CancelFunc {
 	d.calls = calls.Calls{
 		Client:        d.runner.Calls,
 		Waiter:        &d.watch,
+		Parker:        &d.parker,
 		CanPark:       d.parker.CanPark(),
 		IsParkedRetry: d.parker.IsRetry(),
 		Closing:       d.arrival.Closing,

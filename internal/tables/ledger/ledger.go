@@ -8,13 +8,24 @@ package ledger
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // exampleSampleSize is how many calls [Statements.exampleAnswer] considers on each side of a key.
 const exampleSampleSize = "100"
+
+// maxSize limits a request and an answer, so that a row with both stays below the gigabyte that
+// PostgreSQL and SQLite allow. Beyond that, their drivers' errors would look like an outage.
+const maxSize = 450 << 20
+
+var errTooLarge = fault.Permanent(errors.New("the data is too large for the database"))
 
 // Table gives access to a store's calls. It's safe for concurrent use.
 type Table struct {
@@ -44,6 +55,11 @@ type Statements struct {
 	// callNotExecuted deletes a call, provided that the holder's attempt was the only one.
 	// $3 is the holder.
 	callNotExecuted string
+
+	// releaseCall lets any delivery repeat a call. It leaves held_until alone, because the other
+	// service may still be working, so it's too early to look the call up or to forget it.
+	// $3 is the holder.
+	releaseCall string
 
 	// readCall returns the [callColumns] of one call.
 	readCall string
@@ -95,6 +111,10 @@ func (t *Table) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idemp
 
 // tryBegin returns nil if the caller may make the call, and the existing record otherwise.
 func (t *Table) tryBegin(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
+	if len(c.Request) > maxSize {
+		return nil, wrapWriteError("record call attempt", errTooLarge)
+	}
+
 	var record *idempotency.CallRecord
 	err := t.tables.Write(ctx, func(conn tables.Conn) error {
 		isSaved, err := t.saveIntent(ctx, conn, c)
@@ -105,7 +125,7 @@ func (t *Table) tryBegin(ctx context.Context, c idempotency.CallIntent) (*idempo
 		record = &idempotency.CallRecord{}
 		return conn.Scan(ctx, t.Statements.readCall, []any{c.Name, c.Key}, callColumns(record)...)
 	})
-	return record, tables.WrapError("record call attempt", err)
+	return record, wrapWriteError("record call attempt", err)
 }
 
 // saveIntent tries to make c.Holder the call's holder, and reports whether it succeeded.
@@ -129,30 +149,55 @@ func (t *Table) saveIntent(ctx context.Context, conn tables.Conn, c idempotency.
 func (t *Table) EndCall(ctx context.Context, c idempotency.CallIntent, answer []byte) ([]byte, error) {
 	const action = "record call outcome"
 
+	if c.FailedHolder != "" {
+		_, err := t.changeRow(ctx, t.Statements.releaseCall, c.Name, c.Key, c.FailedHolder)
+		return nil, tables.WrapError(action, err)
+	}
 	if answer == nil {
-		return nil, tables.WrapError(action, t.deleteUnexecuted(ctx, c))
+		_, err := t.changeRow(ctx, t.Statements.callNotExecuted, c.Name, c.Key, c.Holder)
+		return nil, tables.WrapError(action, err)
 	}
 
 	stored, err := t.saveAnswer(ctx, c, answer)
-	return stored, tables.WrapError(action, err)
-}
-
-// deleteUnexecuted deletes a call that didn't take effect, unless another attempt might have.
-func (t *Table) deleteUnexecuted(ctx context.Context, c idempotency.CallIntent) error {
-	return t.tables.Write(ctx, func(conn tables.Conn) error {
-		_, err := conn.ExecContext(ctx, t.Statements.callNotExecuted, c.Name, c.Key, c.Holder)
-		return err
-	})
+	return stored, wrapWriteError(action, err)
 }
 
 // saveAnswer saves an answer unless the call already has one, and returns the stored answer.
 func (t *Table) saveAnswer(ctx context.Context, c idempotency.CallIntent, answer []byte) ([]byte, error) {
+	if len(answer) > maxSize {
+		return nil, errTooLarge
+	}
+
 	var stored []byte
 	err := t.tables.Write(ctx, func(conn tables.Conn) error {
 		args := []any{c.Name, c.Key, string(c.Request), c.Holder, string(answer)}
 		return conn.Scan(ctx, t.Statements.answerCall, args, &stored)
 	})
 	return stored, err
+}
+
+// wrapWriteError wraps the error of a statement that contains a request or an answer. It marks the
+// error as permanent if that data is the cause, and keeps the data out of the log.
+func wrapWriteError(action string, err error) error {
+	if err == nil {
+		return nil
+	}
+
+	// Vitess appends the statement to its errors.
+	text, _, hasStatement := strings.Cut(err.Error(), "Sql: ")
+
+	switch {
+	case errors.Is(err, tables.ErrTooLong):
+		err = fault.Permanent(errors.New("the data is too large for the server's max_allowed_packet"))
+	case strings.Contains(text, "message larger than max"):
+		err = errTooLarge
+	case sqlstate.IsDataException(err):
+		err = fault.Permanent(fmt.Errorf("the database rejected the data with SQLSTATE %s, "+
+			"which usually means that it isn't valid UTF-8", sqlstate.Of(err)))
+	case hasStatement:
+		err = errors.New(strings.TrimRight(text, ": "))
+	}
+	return tables.WrapError(action, err)
 }
 
 // callColumns returns the destinations for scanning a call into c.

@@ -15,7 +15,7 @@ func mySQLStatements(fill tables.Filler) Statements {
 		beginCall: []string{
 			fill(`update {schema}idempotency_call set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
 				where name = $1 and call_key = $2 and answer is null and request = $3 and begun_at > utc_timestamp(6) - interval $6 second
-					and (held_until <= utc_timestamp(6) or holder = $4)`),
+					and (held_until <= utc_timestamp(6) or holder in ($4, 'released'))`),
 			fill(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until)
 				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second)`),
 		},
@@ -28,6 +28,8 @@ func mySQLStatements(fill tables.Filler) Statements {
 			select answer from {schema}idempotency_call where name = $1 and call_key = $2`),
 
 		callNotExecuted: fill(`delete from {schema}idempotency_call where name = $1 and call_key = $2 and holder = $3 and attempts = 1 and answer is null`),
+
+		releaseCall: fill(`update {schema}idempotency_call set holder = 'released' where name = $1 and call_key = $2 and holder = $3`),
 
 		readCall: fill(mySQLSelectCall + `
 			from {schema}idempotency_call where name = $1 and call_key = $2`),

@@ -48,6 +48,9 @@ func (t *Table) LookupCall(ctx context.Context, id idempotency.CallID) (*idempot
 	err = t.readFirstRow(ctx, t.Statements.exampleAnswer, id, func(rows *sql.Rows) error {
 		return rows.Scan(&record.Example)
 	})
+	if !json.Valid(record.Example) {
+		record.Example = nil
+	}
 	return record, tables.WrapError(action, err)
 }
 

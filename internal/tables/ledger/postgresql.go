@@ -16,13 +16,15 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 		beginCall: []string{fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until) values ($1, $2, $3, $4, now() + make_interval(secs => $5))
 			on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
 			where c.answer is null and c.request = excluded.request and c.begun_at > now() - make_interval(secs => $6)
-				and (c.held_until <= now() or c.holder = excluded.holder)`)},
+				and (c.held_until <= now() or c.holder in (excluded.holder, 'released'))`)},
 
 		answerCall: fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until, answer) values ($1, $2, $3, $4, now(), $5)
 			on conflict (name, key) do update set answer = coalesce(c.answer, excluded.answer) returning answer`),
 
 		callNotExecuted: fill(`delete from {schema}idempotency_call
 			where name = $1 and key = $2 and holder = $3 and attempts = 1 and ` + postgreSQLIsOpen),
+
+		releaseCall: fill(`update {schema}idempotency_call set holder = 'released' where name = $1 and key = $2 and holder = $3`),
 
 		readCall: fill(postgreSQLSelectCall + `
 			from {schema}idempotency_call where name = $1 and key = $2`),

@@ -17,13 +17,15 @@ func sqliteStatements(tables.Filler) Statements {
 			values ($1, $2, $3, $4, ` + sqliteNowPlus("$5") + `)
 			on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
 			where c.answer is null and c.request = excluded.request and c.begun_at > ` + sqliteNowPlus("-$6") + `
-				and (c.held_until <= ` + sqliteNow + ` or c.holder = excluded.holder)`},
+				and (c.held_until <= ` + sqliteNow + ` or c.holder in (excluded.holder, 'released'))`},
 
 		answerCall: `insert into main.idempotency_call as c (name, key, request, holder, held_until, answer)
 			values ($1, $2, $3, $4, ` + sqliteNow + `, $5)
 			on conflict (name, key) do update set answer = coalesce(c.answer, excluded.answer) returning answer`,
 
 		callNotExecuted: `delete from main.idempotency_call where name = $1 and key = $2 and holder = $3 and attempts = 1 and answer is null`,
+
+		releaseCall: `update main.idempotency_call set holder = 'released' where name = $1 and key = $2 and holder = $3`,
 
 		readCall: sqliteSelectCall + `
 			from main.idempotency_call where name = $1 and key = $2`,

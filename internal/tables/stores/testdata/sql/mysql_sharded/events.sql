@@ -80,7 +80,7 @@ delete from `shop`.idempotency_change where subscriber_id = $1 and changed_at < 
 -- ledger.Statements.beginCall
 update `shop`.idempotency_call set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
 	where name = $1 and call_key = $2 and answer is null and request = $3 and begun_at > utc_timestamp(6) - interval $6 second
-	and (held_until <= utc_timestamp(6) or holder = $4);
+	and (held_until <= utc_timestamp(6) or holder in ($4, 'released'));
 
 -- ledger.Statements.beginCall
 insert into `shop`.idempotency_call (name, call_key, request, holder, begun_at, held_until)
@@ -93,6 +93,9 @@ insert into `shop`.idempotency_call (name, call_key, request, holder, begun_at, 
 
 -- ledger.Statements.callNotExecuted
 delete from `shop`.idempotency_call where name = $1 and call_key = $2 and holder = $3 and attempts = 1 and answer is null;
+
+-- ledger.Statements.releaseCall
+update `shop`.idempotency_call set holder = 'released' where name = $1 and call_key = $2 and holder = $3;
 
 -- ledger.Statements.readCall
 select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)

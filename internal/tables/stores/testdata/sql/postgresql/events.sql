@@ -101,7 +101,7 @@ delete from shop.idempotency_change where subscriber_id = $1 and changed_at < no
 insert into shop.idempotency_call as c (name, key, request, holder, held_until) values ($1, $2, $3, $4, now() + make_interval(secs => $5))
 	on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
 	where c.answer is null and c.request = excluded.request and c.begun_at > now() - make_interval(secs => $6)
-	and (c.held_until <= now() or c.holder = excluded.holder);
+	and (c.held_until <= now() or c.holder in (excluded.holder, 'released'));
 
 -- ledger.Statements.answerCall
 insert into shop.idempotency_call as c (name, key, request, holder, held_until, answer) values ($1, $2, $3, $4, now(), $5)
@@ -110,6 +110,9 @@ insert into shop.idempotency_call as c (name, key, request, holder, held_until, 
 -- ledger.Statements.callNotExecuted
 delete from shop.idempotency_call
 	where name = $1 and key = $2 and holder = $3 and attempts = 1 and num_nulls(answer) = 1;
+
+-- ledger.Statements.releaseCall
+update shop.idempotency_call set holder = 'released' where name = $1 and key = $2 and holder = $3;
 
 -- ledger.Statements.readCall
 select name, key, request, answer, to_json(begun_at), attempts, answer is null and held_until > now()

@@ -65,7 +65,7 @@ insert into main.idempotency_call as c (name, key, request, holder, held_until)
 	values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', $5 || ' seconds'))
 	on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
 	where c.answer is null and c.request = excluded.request and c.begun_at > strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$6 || ' seconds')
-	and (c.held_until <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now') or c.holder = excluded.holder);
+	and (c.held_until <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now') or c.holder in (excluded.holder, 'released'));
 
 -- ledger.Statements.answerCall
 insert into main.idempotency_call as c (name, key, request, holder, held_until, answer)
@@ -74,6 +74,9 @@ insert into main.idempotency_call as c (name, key, request, holder, held_until, 
 
 -- ledger.Statements.callNotExecuted
 delete from main.idempotency_call where name = $1 and key = $2 and holder = $3 and attempts = 1 and answer is null;
+
+-- ledger.Statements.releaseCall
+update main.idempotency_call set holder = 'released' where name = $1 and key = $2 and holder = $3;
 
 -- ledger.Statements.readCall
 select name, key, request, answer, begun_at, attempts, answer is null and held_until > strftime('%Y-%m-%dT%H:%M:%fZ', 'now')

@@ -1,0 +1,320 @@
+package calls
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"math/big"
+	"reflect"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+)
+
+// Readers names the code that can read a response's unexported fields, as a list of qualified
+// function names or of package paths followed by a dot. An SDK's private field that none of this
+// code can reach isn't lost to the handler.
+type Readers []string
+
+// FindReaders returns the function do, which builds a response, and the functions on the call
+// stack, which receive it.
+func FindReaders(do any) Readers {
+	const maxDepth = 16
+
+	counters := make([]uintptr, maxDepth)
+	frames := runtime.CallersFrames(counters[:runtime.Callers(1, counters)])
+
+	readers := Readers{"main.", runtime.FuncForPC(reflect.ValueOf(do).Pointer()).Name()}
+	for {
+		frame, hasMore := frames.Next()
+		readers = append(readers, frame.Function)
+		if !hasMore {
+			return readers
+		}
+	}
+}
+
+// CheckType returns an error if JSON can't hold the responses of type t. It leaves whatever depends
+// on the value to [Readers.Encode].
+func (r Readers) CheckType(t reflect.Type) error {
+	problem := r.typeProblem(t, "$", map[reflect.Type]bool{})
+	if problem == "" {
+		return nil
+	}
+	return fmt.Errorf("responses are saved as JSON, which can't hold a %v: %s; "+
+		"have Do and Find return a struct whose fields are all exported and have concrete types, "+
+		"or give the type MarshalJSON and UnmarshalJSON methods", t, problem)
+}
+
+func (r Readers) typeProblem(t reflect.Type, path string, seen map[reflect.Type]bool) string {
+	if seen[t] || decodesItself(t) || t.Kind() == reflect.Struct && isFromMachineryPackage(t) {
+		return ""
+	}
+	seen[t] = true
+
+	switch t.Kind() { //nolint:exhaustive // JSON can hold the other kinds.
+	case reflect.Pointer:
+		return r.typeProblem(t.Elem(), path, seen)
+	case reflect.Slice, reflect.Array, reflect.Map:
+		return r.typeProblem(t.Elem(), path+"[*]", seen)
+	case reflect.Struct:
+		return r.structProblem(t, path, seen)
+	case reflect.Interface:
+		if t.NumMethod() > 0 {
+			return path + " is an interface"
+		}
+	case reflect.Func, reflect.Chan, reflect.Complex64, reflect.Complex128:
+		return path + " is a " + t.Kind().String()
+	}
+	return ""
+}
+
+func (r Readers) structProblem(t reflect.Type, path string, seen map[reflect.Type]bool) string {
+	// Another package's struct may have parts that are never set, and the user can't remove them.
+	isOwn := t.PkgPath() == "" || r.include(t.PkgPath())
+
+	fields, isOpaque := fieldsOf(t)
+	for _, f := range fields {
+		isScalar := f.Type.Kind() == reflect.Bool || f.Type.Kind() == reflect.String
+		isExposed := !f.IsExported() && isScalar && hasAccessors(t)
+		isCertain := isOpaque || isExposed || isOwn && (f.IsExported() || r.include(f.PkgPath))
+		if f.whySkipped != "" && isCertain {
+			return path + "." + f.Name + " " + f.whySkipped
+		}
+
+		if f.whySkipped == "" && isOwn && !f.isOneof() {
+			if problem := r.typeProblem(f.Type, path+"."+f.Name, seen); problem != "" {
+				return problem
+			}
+		}
+	}
+	return ""
+}
+
+// include reports whether a package is among the readers.
+func (r Readers) include(pkg string) bool {
+	return slices.ContainsFunc(r, func(name string) bool {
+		// A function's name escapes the dots in the last element of its package's path.
+		return strings.HasPrefix(strings.ReplaceAll(name, "%2e", "."), pkg+".")
+	})
+}
+
+// comparison looks for data that a response has lost on its way through JSON.
+type comparison struct {
+	readers Readers
+
+	// seen has the pairs of pointers and maps that were compared, since unexported fields can form
+	// cycles.
+	seen map[visit]bool
+
+	// repairs, if set, collects the JSON of each string with invalid UTF-8, followed by JSON that
+	// preserves the string. Those strings then don't count as lost.
+	repairs *[]string
+}
+
+type visit struct {
+	of        reflect.Type
+	want, got uintptr
+}
+
+// findLoss returns the path to the first part of want that got lacks, or "". Both values must be
+// addressable. The path has only names from the type, because a map's keys can be data.
+func (c comparison) findLoss(want, got reflect.Value, path string) string {
+	if want.Type() != got.Type() {
+		return c.findLossInInterface(want, got, path)
+	}
+	if isEqual, isKnown := compareByMethod(want, got); isKnown {
+		return pathUnless(isEqual, path)
+	}
+
+	if want.Kind() == reflect.String && c.repairs != nil && !utf8.ValidString(want.String()) {
+		*c.repairs = append(*c.repairs, string(marshal(want)), rawLiteral(want.String()))
+		return ""
+	}
+
+	switch want.Kind() { //nolint:exhaustive // The other kinds are comparable.
+	case reflect.Pointer, reflect.Interface:
+		if want.IsNil() || got.IsNil() {
+			return pathUnless(want.IsNil() || isNull(want), path)
+		}
+		if want.Kind() == reflect.Interface {
+			return c.findLoss(addressable(want.Elem()), addressable(got.Elem()), path)
+		}
+		if c.isRepeat(want, got) {
+			return ""
+		}
+		return c.findLoss(want.Elem(), got.Elem(), path)
+	case reflect.Struct:
+		return c.findLossInStruct(want, got, path)
+	case reflect.Slice, reflect.Array:
+		return c.findLossInList(want, got, path)
+	case reflect.Map:
+		return c.findLossInMap(want, got, path)
+	case reflect.Func, reflect.Chan:
+		return ""
+	default:
+		return pathUnless(want.Equal(got), path)
+	}
+}
+
+func (c comparison) findLossInStruct(want, got reflect.Value, path string) string {
+	isExposed := hasAccessors(want.Type())
+	if isExposed {
+		c.readers = append(slices.Clip(c.readers), want.Type().PkgPath()+".")
+	}
+
+	fields, isOpaque := fieldsOf(want.Type())
+	for _, f := range fields {
+		isReadable := f.IsExported() || isExposed || isOpaque || c.readers.include(f.PkgPath)
+
+		// UnmarshalJSON may fill in a skipped field that Do left empty.
+		if f.whySkipped != "" && (!isReadable || f.of(want).IsZero()) {
+			continue
+		}
+
+		if lost := c.findLoss(f.of(want), f.of(got), path+"."+f.Name); lost != "" {
+			return lost
+		}
+	}
+	return ""
+}
+
+func (c comparison) findLossInList(want, got reflect.Value, path string) string {
+	if want.Len() != got.Len() {
+		return path
+	}
+
+	for i := range want.Len() {
+		if lost := c.findLoss(want.Index(i), got.Index(i), path+"["+strconv.Itoa(i)+"]"); lost != "" {
+			return lost
+		}
+	}
+	return ""
+}
+
+func (c comparison) findLossInMap(want, got reflect.Value, path string) string {
+	if want.Len() == 0 || c.isRepeat(want, got) {
+		return ""
+	}
+
+	for key, value := range want.Seq2() {
+		other := got.MapIndex(key)
+		if !other.IsValid() {
+			return path + "[*]"
+		}
+		if lost := c.findLoss(addressable(value), addressable(other), path+"[*]"); lost != "" {
+			return lost
+		}
+	}
+	return ""
+}
+
+// findLossInInterface compares the content of an interface with the types that encoding/json has
+// chosen for it. An int may come back as an equal float64, but a struct or an enum has lost the type
+// that gave it its meaning.
+func (c comparison) findLossInInterface(want, got reflect.Value, path string) string {
+	if got.Kind() == reflect.Interface && !got.IsNil() {
+		return c.findLoss(want, addressable(got.Elem()), path)
+	}
+
+	if want.Kind() == reflect.Interface && !want.IsNil() {
+		return c.findLoss(addressable(want.Elem()), got, path)
+	}
+
+	isList := want.Kind() == reflect.Slice || want.Kind() == reflect.Array
+	switch {
+	case isNull(want):
+		return ""
+	case want.Kind() == reflect.Pointer:
+		return c.findLoss(want.Elem(), got, path)
+	case isList && got.Kind() == reflect.Slice:
+		return c.findLossInList(want, got, path)
+	case want.Kind() == reflect.Map && got.Kind() == reflect.Map && want.Type().Key() == got.Type().Key():
+		return c.findLossInMap(want, got, path)
+	case want.Type().PkgPath() == "" && got.Kind() == reflect.Float64:
+		return pathUnless(bytes.Equal(marshal(want), marshal(got)), path)
+	default:
+		return path
+	}
+}
+
+func (c comparison) isRepeat(want, got reflect.Value) bool {
+	pair := visit{want.Type(), want.Pointer(), got.Pointer()}
+	wasSeen := c.seen[pair]
+	c.seen[pair] = true
+	return wasSeen
+}
+
+// compareByMethod compares values that have several representations, such as times and decimals.
+func compareByMethod(want, got reflect.Value) (isEqual, isKnown bool) {
+	t, timeType := want.Type(), reflect.TypeFor[time.Time]()
+
+	switch {
+	case t.Kind() == reflect.Struct && t != timeType && t.ConvertibleTo(timeType):
+		return compareByMethod(addressable(want.Convert(timeType)), addressable(got.Convert(timeType)))
+	case t == reflect.TypeFor[big.Float]():
+		// The text has all the digits, but is parsed with another precision.
+		return bytes.Equal(marshal(want), marshal(got)), true
+	case t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Uint8 && bytes.Equal(want.Bytes(), got.Bytes()):
+		return true, true
+	case !decodesItself(t), t.Kind() == reflect.Struct && !isOpaqueStruct(t):
+		// The Equal method of an ordinary struct might compare only its ID.
+		return false, false
+	case t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Uint8 && (want.Len() == 0 || json.Valid(want.Bytes())):
+		// Raw JSON loses its whitespace.
+		return bytes.Equal(marshal(want), marshal(got)), true
+	}
+
+	for _, method := range []reflect.Value{want.Addr().MethodByName("Equal"), want.Addr().MethodByName("Cmp")} {
+		for _, other := range []reflect.Value{got, got.Addr()} {
+			if !method.IsValid() || method.Type().NumIn() != 1 || method.Type().NumOut() != 1 {
+				continue
+			}
+			if method.Type().In(0) == other.Type() {
+				result := method.Call([]reflect.Value{other})[0].Interface()
+				return result == true || result == 0, true
+			}
+		}
+	}
+	return false, false
+}
+
+// hasAccessors reports whether a type has methods through which other packages could see its
+// unexported fields.
+func hasAccessors(t reflect.Type) bool {
+	pointer := reflect.PointerTo(t)
+
+	methods := pointer.NumMethod()
+	for _, coder := range []reflect.Type{reflect.TypeFor[json.Marshaler](), reflect.TypeFor[json.Unmarshaler]()} {
+		if pointer.Implements(coder) {
+			methods--
+		}
+	}
+	return methods > 0
+}
+
+func isNull(v reflect.Value) bool {
+	return string(marshal(v)) == "null"
+}
+
+// marshal returns the JSON of an addressable value, or nil if it has none.
+func marshal(v reflect.Value) []byte {
+	encoded, _ := json.Marshal(v.Addr().Interface())
+	return encoded
+}
+
+func addressable(v reflect.Value) reflect.Value {
+	clone := reflect.New(v.Type()).Elem()
+	clone.Set(v)
+	return clone
+}
+
+func pathUnless(isEqual bool, path string) string {
+	if isEqual {
+		return ""
+	}
+	return path
+}
