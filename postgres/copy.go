@@ -18,7 +18,7 @@ func (j joinedTx) CopyFrom(
 ) (int64, error) {
 	var copied int64
 	err := j.run(ctx, "copy", func() (err error) {
-		watched := &copySource{inner: source, types: &j.eventTx.types}
+		watched := &copySource{inner: source, types: j.eventTx.types}
 		copied, err = j.Tx.CopyFrom(ctx, table, columns, watched)
 
 		// pgx returns only the server's response, which has lost marks such as Unavailable.

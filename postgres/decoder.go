@@ -3,9 +3,11 @@ package postgres
 import (
 	"database/sql/driver"
 	"reflect"
+	"slices"
 	"sync"
 	"sync/atomic"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
 )
@@ -17,10 +19,7 @@ import (
 // Locking each scan would deadlock a sql.Scanner that runs a query, so each result gets a map of its
 // own instead. Only a codec that we don't know how to copy is shared, under a lock.
 
-// builtinTypes has only the types that every map starts with. It's never written to.
-var builtinTypes = pgtype.NewMap()
-
-// connTypes is the type map of an event's connection.
+// connTypes guards a connection's type map.
 type connTypes struct {
 	*pgtype.Map
 
@@ -31,6 +30,22 @@ type connTypes struct {
 	// borrowers counts the open results that still need the map. The pool's next user wouldn't take
 	// mu, so the connection can't be reused while there are any.
 	borrowers atomic.Int32
+
+	// spare is a closed decoder. Reusing it saves a small query about a microsecond.
+	spare atomic.Pointer[decoder]
+}
+
+// typesOf returns the connTypes of a connection that the caller has acquired.
+func typesOf(conn *pgx.Conn) *connTypes {
+	const key = "github.com/watermill-idempotency/idempotency/postgres.types"
+
+	data := conn.PgConn().CustomData()
+	types, ok := data[key].(*connTypes)
+	if !ok {
+		types = &connTypes{Map: conn.TypeMap()}
+		data[key] = types
+	}
+	return types
 }
 
 // locked calls use while no other goroutine is using the map.
@@ -47,13 +62,22 @@ type decoder struct {
 	own  *pgtype.Map
 	conn *connTypes
 
+	// adopted lists the types that are up to date in own, which may have others from earlier results.
+	adopted []uint32
+
 	isBorrowing    bool
 	hasUnknownType bool
+
+	// isExposed is set if the handler has asked for own, and may keep it.
+	isExposed bool
 }
 
 // newDecoder must be called with conn.mu held. Close the decoder when the result has been read.
 func newDecoder(conn *connTypes, fields []pgconn.FieldDescription) *decoder {
-	d := &decoder{own: pgtype.NewMap(), conn: conn}
+	d := conn.spare.Swap(nil)
+	if d == nil {
+		d = &decoder{own: pgtype.NewMap(), conn: conn}
+	}
 	d.own.TryWrapScanPlanFuncs = conn.TryWrapScanPlanFuncs
 	d.own.TryWrapEncodePlanFuncs = conn.TryWrapEncodePlanFuncs
 
@@ -68,10 +92,10 @@ func newDecoder(conn *connTypes, fields []pgconn.FieldDescription) *decoder {
 
 // adopt makes the decoder handle a type, and the types it contains, as the connection does.
 func (d *decoder) adopt(oid uint32) {
-	builtin, _ := builtinTypes.TypeForOID(oid)
-	if current, _ := d.own.TypeForOID(oid); current != builtin {
+	if slices.Contains(d.adopted, oid) {
 		return
 	}
+	d.adopted = append(d.adopted, oid)
 
 	original, isKnown := d.conn.TypeForOID(oid)
 	if !isKnown {
@@ -79,7 +103,9 @@ func (d *decoder) adopt(oid uint32) {
 		d.borrow()
 		return
 	}
-	if detached := d.detach(original); detached != builtin {
+
+	detached := d.detach(original)
+	if current, _ := d.own.TypeForOID(oid); current != detached {
 		d.own.RegisterType(detached)
 	}
 }
@@ -149,8 +175,12 @@ func (d *decoder) adoptDefaults(dests []any) {
 		for t := reflect.TypeOf(dest); t != nil && t.Kind() == reflect.Pointer && t.Name() == ""; t = t.Elem() {
 			value := reflect.Zero(t).Interface()
 			want, hasDefault := d.conn.TypeForValue(value)
-			if got, ok := d.own.TypeForValue(value); hasDefault && (!ok || got.OID != want.OID) {
-				d.adopt(want.OID)
+			if !hasDefault {
+				continue
+			}
+
+			d.adopt(want.OID)
+			if got, ok := d.own.TypeForValue(value); !ok || got.OID != want.OID {
 				d.own.RegisterDefaultPgType(value, want.Name)
 			}
 		}
@@ -165,10 +195,14 @@ func (d *decoder) borrow() {
 	}
 }
 
+// close must be the last use of d.
 func (d *decoder) close() {
 	if d.isBorrowing {
-		d.isBorrowing = false
 		d.conn.borrowers.Add(-1)
+	}
+	if !d.isExposed {
+		*d = decoder{own: d.own, conn: d.conn, adopted: d.adopted[:0]}
+		d.conn.spare.Store(d)
 	}
 }
 

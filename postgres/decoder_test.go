@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
@@ -258,6 +259,24 @@ func TestBufferedRowsDecodeLikeThePool(t *testing.T) {
 
 	require.NoError(t, b.deliver(t, func(ctx context.Context, _ pgx.Tx) error {
 		require.Equal(t, want, read(ctx, b.DB()))
+		require.Equal(t, want, read(ctx, b.DB()), "with the first result's map")
+		return nil
+	}))
+}
+
+func TestTypeThatIsRegisteredBetweenQueries(t *testing.T) {
+	t.Parallel()
+	b := openTyped(t)
+
+	require.NoError(t, b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
+		for _, zone := range []*time.Location{time.UTC, time.FixedZone("east", 3600)} {
+			codec := &pgtype.TimestamptzCodec{ScanLocation: zone}
+			tx.Conn().TypeMap().RegisterType(&pgtype.Type{Name: "timestamptz", OID: pgtype.TimestamptzOID, Codec: codec})
+
+			var now time.Time
+			require.NoError(t, tx.QueryRow(ctx, "select now()").Scan(&now))
+			require.Equal(t, zone, now.Location())
+		}
 		return nil
 	}))
 }

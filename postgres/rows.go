@@ -20,7 +20,7 @@ type bufferedRows struct {
 	conn  *pgx.Conn
 	event *tx
 
-	// decoder is nil if there are no columns.
+	// decoder is nil once there are no more rows to decode.
 	decoder *decoder
 
 	fields    []pgconn.FieldDescription
@@ -45,11 +45,8 @@ func bufferRows(event *tx, rows pgx.Rows) *bufferedRows {
 
 	r.tag = rows.CommandTag()
 	r.err = rows.Err()
-	if len(r.fields) > 0 {
-		r.decoder = newDecoder(&event.types, r.fields)
-	}
-	if len(r.remaining) == 0 || r.err != nil {
-		r.Close()
+	if len(r.remaining) > 0 && r.err == nil {
+		r.decoder = newDecoder(event.types, r.fields)
 	}
 	return r
 }
@@ -96,10 +93,13 @@ func (r *bufferedRows) Scan(dest ...any) error {
 		}
 	}
 
-	if len(r.current) > 0 {
-		r.decoder.adoptDefaults(dest)
+	if r.current == nil {
+		r.err = cmp.Or(r.err, errNoCurrentRow)
+		return r.err
 	}
-	r.err = pgx.ScanRow(r.TypeMap(), r.fields, r.current, dest...)
+
+	r.decoder.adoptDefaults(dest)
+	r.err = pgx.ScanRow(r.decoder.own, r.fields, r.current, dest...)
 	return r.err
 }
 
@@ -111,13 +111,13 @@ func (r *bufferedRows) Values() ([]any, error) {
 	values := make([]any, len(r.current))
 	for i, field := range r.fields {
 		raw := r.current[i]
-		dataType, isKnownType := r.TypeMap().TypeForOID(field.DataTypeOID)
+		dataType, isKnownType := r.decoder.own.TypeForOID(field.DataTypeOID)
 
 		switch {
 		case raw == nil:
 			values[i] = nil
 		case isKnownType:
-			values[i], r.err = dataType.Codec.DecodeValue(r.TypeMap(), field.DataTypeOID, field.Format, raw)
+			values[i], r.err = dataType.Codec.DecodeValue(r.decoder.own, field.DataTypeOID, field.Format, raw)
 		case field.Format == pgx.TextFormatCode:
 			values[i] = string(raw)
 		default:
@@ -135,6 +135,7 @@ func (r *bufferedRows) Close() {
 	r.remaining = nil
 	if r.decoder != nil {
 		r.decoder.close()
+		r.decoder = nil
 	}
 }
 
@@ -155,9 +156,14 @@ func (r *bufferedRows) RawValues() [][]byte {
 }
 
 func (r *bufferedRows) TypeMap() *pgtype.Map {
-	if r.decoder == nil {
+	if r.isErrorOnly() {
 		return nil
 	}
+	if r.decoder == nil {
+		return pgtype.NewMap()
+	}
+
+	r.decoder.isExposed = true
 	return r.decoder.own
 }
 

@@ -34,7 +34,7 @@ type tx struct {
 	conn    *pgxpool.Conn
 	pgxTx   pgx.Tx
 	claimed claims.Claimed
-	types   connTypes
+	types   *connTypes
 
 	// mayHoldSessionLocks is set from when the handler gets the transaction until it commits. A
 	// handler that fails may leave advisory locks behind, and those outlive the transaction.
@@ -59,7 +59,7 @@ func (s *Store) acquireTx(ctx context.Context, key idempotency.Key) (*tx, error)
 	// Set TCP timeouts, in case the server's host disappears.
 	drivers.WatchSocket(conn.Conn().PgConn().Conn())
 
-	t := &tx{store: s, key: key, conn: conn, types: connTypes{Map: conn.Conn().TypeMap()}}
+	t := &tx{store: s, key: key, conn: conn, types: typesOf(conn.Conn())}
 	session := &handlertx.Session{Judge: s.parts.Tables.Judge}
 	t.EventTx = s.parts.Levels.NewEventTx(key, session, t, logs.From(ctx, s.parts.Tables.Logger))
 	return t, nil
