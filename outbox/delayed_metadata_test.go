@@ -226,7 +226,7 @@ func TestOnlyAServedDelayIsRemoved(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, broker := setup(t), newBroker()
-		with, without := []outbox.Option{outbox.WithDelays()}, []outbox.Option{}
+		with, without := []outbox.Option{outbox.WithDelays()}, []outbox.Option{outbox.WithBrokerDelays()}
 
 		for i, test := range []struct {
 			stores, forwards []outbox.Option

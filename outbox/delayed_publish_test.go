@@ -200,11 +200,11 @@ func TestBadDelayFailsTheAttempt(t *testing.T) {
 	}
 }
 
-func TestBadDelayPassesWithoutTheOption(t *testing.T) {
+func TestBadDelayIsLeftToABrokerThatDelays(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	broker := newBroker()
-	publisher := s.openPublisher(t, broker)
+	publisher := s.openPublisher(t, broker, outbox.WithBrokerDelays())
 
 	err := s.route(t, publisher, func(event *message.Message) ([]*message.Message, error) {
 		msg := label(event.Context(), "")

@@ -31,7 +31,7 @@ func byUUID(_ string, msg *message.Message) string { return msg.UUID }
 // savedErrors returns the saved failure's two errors as one text.
 func (s *service) savedErrors(t *testing.T) (text string) {
 	t.Helper()
-	require.NoError(t, s.pool.QueryRow(t.Context(), "select position from idempotency_change").Scan(&text))
+	require.NoError(t, s.pool.QueryRow(t.Context(), "select position from idempotency_change where action = 'outbox-failure'").Scan(&text))
 	return text
 }
 

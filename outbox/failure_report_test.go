@@ -30,7 +30,7 @@ func newBrokenBroker() (b *broker, repair func()) {
 // savedFailures returns the IDs of the rows in the audit log. Each save has a new one.
 func (s *service) savedFailures(t *testing.T) (ids []string) {
 	t.Helper()
-	require.NoError(t, s.pool.QueryRow(t.Context(), "select array_agg(id) from idempotency_change").Scan(&ids))
+	require.NoError(t, s.pool.QueryRow(t.Context(), "select array_agg(id) from idempotency_change where action = 'outbox-failure'").Scan(&ids))
 	return ids
 }
 
@@ -80,6 +80,8 @@ func TestManyFailingKeysShareOneSavedFailure(t *testing.T) {
 func TestLockedAuditLogDoesNotBlockForwarding(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
+	s.openPublisher(t, newBroker()).Start(t.Context(), message.NewDefaultRouter(nil)) // This records the owner.
+	instance := s.instance(t, openDB(t, pgtest.Pool(t, 1)))
 	uuids := s.publish(t, "1")
 	tx, err := s.pool.Begin(t.Context())
 	require.NoError(t, err)
@@ -88,7 +90,7 @@ func TestLockedAuditLogDoesNotBlockForwarding(t *testing.T) {
 	require.NoError(t, err)
 	to, repair := newBrokenBroker()
 
-	stop := s.instance(t, openDB(t, pgtest.Pool(t, 1))).forward(t, to)
+	stop := instance.forward(t, to)
 	await.True(t, func() (isWaiting bool) {
 		const query = "select exists (select from pg_locks where relation = 'idempotency_change'::regclass and not granted)"
 		require.NoError(t, tx.QueryRow(t.Context(), query).Scan(&isWaiting))

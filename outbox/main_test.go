@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	services "github.com/watermill-idempotency/idempotency/internal/core/service"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -27,6 +28,10 @@ func TestMain(m *testing.M) {
 	if schema := os.Getenv(forwarderSchema); schema != "" {
 		forwardUntilKilled(schema)
 	}
+
+	// Without this, what an outbox does at startup would depend on whether a test has created a middleware.
+	services.Add([]string{"shipping"})
+
 	leaktest.Main(m)
 }
 

@@ -173,9 +173,10 @@ func TestPublishKeepsTheDelay(t *testing.T) {
 		s, broker, due := setup(t), newBroker(), delay.For(time.Hour)
 		want := message.NewMessage("", nil)
 		delay.Message(want, due)
+		publisher := s.openPublisher(t, broker, outbox.WithBrokerDelays())
 
 		require.NoError(t, s.handle(t, func(ctx context.Context) error {
-			return s.Publish("reminders", label(delay.WithContext(ctx, due), "later"), label(ctx, "now"))
+			return publisher.Publish("reminders", label(delay.WithContext(ctx, due), "later"), label(ctx, "now"))
 		}))
 
 		s.forward(t, broker)

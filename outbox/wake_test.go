@@ -422,7 +422,7 @@ func TestIdlePollFallsBackOnATransaction(t *testing.T) {
 				var hangs atomic.Bool
 				s, broker := setup(t), newBroker()
 				trace := &tracer{before: func(ctx context.Context, statement string) {
-					if hangs.Swap(strings.Contains(statement, "hang")) {
+					if hangs.Swap(strings.Contains(statement, "'hang'")) {
 						<-ctx.Done()
 					}
 				}}

@@ -125,6 +125,20 @@ func TestPublishersThatDelayAreRecognized(t *testing.T) {
 	}
 }
 
+func TestDelayedSQLPublisherNeedsNoOption(t *testing.T) {
+	t.Parallel()
+	db, _ := dbtest.PGX.Empty(t, 4)
+	broker, err := wsql4.NewDelayedPostgreSQLPublisher(wsql4.BeginnerFromStdSQL(db), wsql4.DelayedPostgreSQLPublisherConfig{})
+	require.NoError(t, err)
+	publisher, err := outbox.OpenPublisher(t.Context(), db, broker)
+	require.NoError(t, err)
+
+	ctx := delay.WithContext(t.Context(), delay.For(time.Hour))
+	require.NoError(t, publisher.Publish("deadlines", message.NewMessageWithContext(ctx, "1", []byte("{}"))))
+
+	require.Equal(t, 1, dbtest.SelectInt(t, db, "select count(*) from watermill_deadlines where metadata ->> '_watermill_delayed_for' = '1h0m0s'"))
+}
+
 func TestDelayPublisherNeedsMetadataOnlyIfItWouldActWithout(t *testing.T) {
 	t.Parallel()
 	generator := func(delay.DefaultDelayGeneratorParams) (delay.Delay, error) { return delay.For(time.Hour), nil }

@@ -18,6 +18,7 @@ import (
 func Run(t *testing.T, drivers dbtest.Drivers) {
 	drivers.WithWAL().Run(t, dbtest.Scenarios{
 		"ForwardsOnlyItsOwnMessages":               simulated(testForwardsOnlyItsOwnMessages),
+		"BelongsToOneService":                      testBelongsToOneService,
 		"RefusesNames":                             simulated(testRefusesNames),
 		"GoesOnBesideAFailingInstance":             simulated(testGoesOnBesideAFailingInstance),
 		"FailingInstanceStandsBy":                  testFailingInstanceStandsBy,

@@ -33,6 +33,7 @@ func TestGoldenFailure(t *testing.T) {
 
 		f.Add("Update")(err)
 		require.True(t, isSaved)
+		f.Add("Owner")(writer.Owner(t.Context(), unboundSession{server.DB}, []string{"shipping."}))
 		f.Check(t, "failure_"+name)
 	}
 }

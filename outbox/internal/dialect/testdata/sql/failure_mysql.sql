@@ -17,3 +17,10 @@ insert into `shop`.idempotency_change (event_id, id, changed_by, position, subsc
 
 -- Update
 delete from `shop`.idempotency_change where event_id = $1 and action = 'outbox-failure' and id = $2;
+
+-- Owner
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ changed_by from `shop`.idempotency_change where event_id = $1 and id = 'owner' limit 1;
+
+-- Owner
+insert into `shop`.idempotency_change (event_id, id, changed_by, position, subscriber_id, action, changed_at)
+	values ($1, 'owner', $2, '', 'idempotency: outbox owner', 'idempotency: outbox owner', utc_timestamp(6));

@@ -13,3 +13,10 @@ insert into main.idempotency_change (event_id, id, changed_by, position, subscri
 
 -- Update
 delete from main.idempotency_change where event_id = $1 and action = 'outbox-failure' and id = $2;
+
+-- Owner
+select changed_by from main.idempotency_change where event_id = $1 and id = 'owner' limit 1;
+
+-- Owner
+insert into main.idempotency_change (event_id, id, changed_by, position, subscriber_id, action, changed_at)
+	values ($1, 'owner', $2, '', 'idempotency: outbox owner', 'idempotency: outbox owner', strftime('%Y-%m-%dT%H:%M:%fZ', 'now'));

@@ -13,3 +13,10 @@ insert into `shop`.idempotency_change (shard_key, event_id, id, changed_by, posi
 
 -- Update
 delete from `shop`.idempotency_change where shard_key = '0' and event_id = $1 and action = 'outbox-failure' and id = $2;
+
+-- Owner
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ changed_by from `shop`.idempotency_change where shard_key = '0' and event_id = $1 and id = 'owner' limit 1;
+
+-- Owner
+insert into `shop`.idempotency_change (shard_key, event_id, id, changed_by, position, subscriber_id, action, changed_at)
+	values ('0', $1, 'owner', $2, '', 'idempotency: outbox owner', 'idempotency: outbox owner', utc_timestamp(6));

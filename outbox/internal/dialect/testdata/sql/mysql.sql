@@ -73,11 +73,22 @@ update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + inter
 -- New
 delete from `shop`.idempotency_outbox where id = 0;
 
--- begin
+-- New
 set @idempotency_lock_wait = @@lock_wait_timeout, @idempotency_wait = @@wait_timeout, @idempotency_safe = @@sql_safe_updates,
 	lock_wait_timeout = 5, wait_timeout = 10, sql_safe_updates = 0, timestamp = default;
 set transaction isolation level read committed;
 start transaction;
+
+-- New
+select 1 from information_schema.tables
+	where table_schema = convert(_binary'shop' using utf8mb4) and table_name = 'idempotency_claim' limit 1;
+
+-- New
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ changed_by from idempotency_change where event_id = _binary'idempotency: owner of shop.idempotency_outbox' and id = 'owner' limit 1;
+
+-- New
+commit and no chain no release;
+set lock_wait_timeout = @idempotency_lock_wait, wait_timeout = @idempotency_wait, sql_safe_updates = @idempotency_safe;
 
 -- first
 select min(id) from `shop`.idempotency_outbox;
@@ -138,10 +149,6 @@ delete `shop`.idempotency_outbox_delayed from (select 2 as id, 0 as place union 
 
 -- delayed.move
 select last_insert_id(), max(id) from `shop`.idempotency_outbox limit 1;
-
--- commit
-commit and no chain no release;
-set lock_wait_timeout = @idempotency_lock_wait, wait_timeout = @idempotency_wait, sql_safe_updates = @idempotency_safe;
 
 -- rollback
 rollback and no chain no release;

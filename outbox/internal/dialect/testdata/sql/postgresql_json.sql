@@ -155,7 +155,7 @@ explain with next as (
 -- New
 explain delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]) and (select true from pg_advisory_xact_lock(hashtextextended($3, 0)));
 
--- begin
+-- New
 begin read write, isolation level read committed;
 	set local enable_seqscan = off; set local enable_sort = off; set local jit = off;
 	select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local');
@@ -163,6 +163,17 @@ begin read write, isolation level read committed;
 	set_config('tcp_user_timeout', '25000', false) || set_config('tcp_keepalives_idle', '10', false) || set_config('tcp_keepalives_interval', '5', false)
 	|| case when current_setting('client_connection_check_interval', true) = '0' then set_config('client_connection_check_interval', '2000', false) else '' end,
 	0) else '' end;
+
+-- New
+select store.prefix from (
+	select n.oid, quote_ident(n.nspname) || '.' as prefix from pg_class c join pg_namespace n on n.oid = c.relnamespace
+	where c.relname = 'idempotency_claim' and (quote_ident(n.nspname) || '.' = $1 or pg_table_is_visible(c.oid))
+	order by quote_ident(n.nspname) || '.' = $1 desc limit 1
+	) store join pg_class log on log.relnamespace = store.oid and log.relname = 'idempotency_change'
+	where has_table_privilege(log.oid, 'select') and has_table_privilege(log.oid, 'insert') and has_table_privilege(log.oid, 'delete');
+
+-- New
+commit;
 
 -- first
 with server as materialized (
@@ -285,9 +296,6 @@ with due as (
 	returning "offset"
 	)
 	select min("offset"), max("offset") from moved;
-
--- commit
-commit;
 
 -- rollback
 rollback;

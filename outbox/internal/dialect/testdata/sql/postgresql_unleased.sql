@@ -145,7 +145,7 @@ explain select from shop.idempotency_outbox where "offset" >= cast($1 as bigint)
 -- New
 explain delete from shop.idempotency_outbox;
 
--- begin
+-- New
 begin read write, isolation level read committed;
 	set local enable_seqscan = off; set local enable_sort = off; set local jit = off;
 	select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local');
@@ -153,6 +153,17 @@ begin read write, isolation level read committed;
 	set_config('tcp_user_timeout', '25000', false) || set_config('tcp_keepalives_idle', '10', false) || set_config('tcp_keepalives_interval', '5', false)
 	|| case when current_setting('client_connection_check_interval', true) = '0' then set_config('client_connection_check_interval', '2000', false) else '' end,
 	0) else '' end;
+
+-- New
+select store.prefix from (
+	select n.oid, quote_ident(n.nspname) || '.' as prefix from pg_class c join pg_namespace n on n.oid = c.relnamespace
+	where c.relname = 'idempotency_claim' and (quote_ident(n.nspname) || '.' = $1 or pg_table_is_visible(c.oid))
+	order by quote_ident(n.nspname) || '.' = $1 desc limit 1
+	) store join pg_class log on log.relnamespace = store.oid and log.relname = 'idempotency_change'
+	where has_table_privilege(log.oid, 'select') and has_table_privilege(log.oid, 'insert') and has_table_privilege(log.oid, 'delete');
+
+-- New
+commit;
 
 -- first
 with server as materialized (
@@ -218,9 +229,6 @@ delete from shop.idempotency_outbox where "offset" = any (array(select unnest(st
 -- backlog
 select count(*), coalesce(extract(epoch from timezone('UTC', now()) - min(created_at)), 0)::float8
 	from shop.idempotency_outbox;
-
--- commit
-commit;
 
 -- rollback
 rollback;

@@ -47,6 +47,9 @@ delete from main.idempotency_outbox where id = 0;
 -- New
 rollback;
 
+-- New
+select changed_by from main.idempotency_change where event_id = $1 and id = 'owner' limit 1;
+
 -- insert
 insert into main.idempotency_outbox (envelope) values (?), (?);
 

@@ -55,8 +55,14 @@ alter table `shop`.idempotency_outbox modify size integer default (length(envelo
 -- New
 insert into `shop`.idempotency_outbox (created_at, envelope) values (utc_timestamp(6), from_base64('...'));
 
--- begin
+-- New
 set autocommit = 1, transaction_mode = 'multi';
+
+-- New
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ changed_by from `shop`.idempotency_change where event_id = _binary'idempotency: owner of idempotency_outbox' and id = 'owner' limit 1;
+
+-- New
+set autocommit = 1, transaction_mode = 'MULTI', workload = 'OLTP';
 
 -- first
 select min(id) from `shop`.idempotency_outbox;
@@ -107,6 +113,3 @@ delete /*+ index(idempotency_outbox primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 *
 
 -- backlog
 select count(*), max(timestampdiff(second, created_at, utc_timestamp(6))) from `shop`.idempotency_outbox;
-
--- commit
-set autocommit = 1, transaction_mode = 'MULTI', workload = 'OLTP';
