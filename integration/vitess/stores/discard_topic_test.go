@@ -56,6 +56,6 @@ func testDiscardTopic(t *testing.T, store *sqlstore.Store, keyspace string) {
 	require.NoError(t, open.Rollback())
 	require.NoError(t, err)
 	require.Contains(t, out.String(), "Discarded 251 messages.")
-	require.Equal(t, 251, dbtest.SelectInt(t, db, "select count(*) from idempotency_change"))
+	require.Equal(t, 251, dbtest.SelectInt(t, db, "select count(*) from idempotency_change where id <> 'owner'"))
 	outboxtest.RequireForwarded(t, box, kept...)
 }
