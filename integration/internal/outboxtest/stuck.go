@@ -94,7 +94,7 @@ func (s stuckService) awaitRows(t *testing.T, count int, text string) {
 	t.Helper()
 	await.Value(t, count, func() int {
 		<-time.After(time.Second)
-		return dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_change where position like '%"+text+"%'")
+		return dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_change where action = 'outbox-failure' and position like '%"+text+"%'")
 	})
 }
 
