@@ -120,10 +120,10 @@ func (c *Change) AnswerHint() string {
 	if c.Call.Example == nil {
 		return "Use the JSON field names of this call's result type, " +
 			"which you'll find where the idempotency.Call is declared. " +
-			"The handler will get a zero value for any field that you misspell or leave out."
+			"The handler will get a zero value for any field that you leave out."
 	}
 	return "Use the same fields as this example, which is the response to another call with the same name. " +
-		"The handler will get a zero value for any field that you misspell or leave out."
+		"The handler will get a zero value for any field that you leave out."
 }
 
 // HasMalformedAnswer reports whether the action needs an answer, and the user entered something
@@ -137,9 +137,9 @@ func (c *Change) HasMalformedAnswer() bool {
 
 // AnswerProblem completes the sentence "The answer ...", or returns "" if the answer looks right.
 //
-// A misspelled field would silently reach the handler as a zero value. The call's result type isn't
-// available here, so the fields are compared with the answer to another call that has the same
-// name.
+// A missing field would reach the handler as a zero value, and a misspelled one fails the event. The
+// call's result type isn't available here, so the fields are compared with the answer to another
+// call that has the same name.
 func (c *Change) AnswerProblem() string {
 	answer := []byte(c.Answer)
 

@@ -28,10 +28,16 @@ type Call struct {
 
 // NewCall returns a call without its waiting events.
 func NewCall(record idempotency.CallRecord) Call {
+	// A response that couldn't be saved as JSON is text, which the JSON output has to quote.
+	answer := record.Answer
+	if answer != nil && !json.Valid(answer) {
+		answer, _ = json.Marshal(string(answer))
+	}
+
 	return Call{
 		CallRecord: record,
 		Request:    record.Request,
-		Answer:     record.Answer,
+		Answer:     answer,
 		Example:    record.Example,
 	}
 }
@@ -152,7 +158,7 @@ func (c Call) advice(errorText string) string {
 	case isAnswered:
 		return "Call " + id + " already has a response. " +
 			"If the error says that the response can't be decoded, fix the call's result type, " +
-			"or replace the response if it was mistyped. " +
+			"or replace the response if it was mistyped or is incomplete. " +
 			"Otherwise, leave the response alone, and fix the cause of the error if it persists."
 
 	case c.IsUnderWay:

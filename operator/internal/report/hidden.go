@@ -49,6 +49,7 @@ var errorCauses = []struct {
 	{"foreign key violation", regexp.MustCompile(`FOREIGN KEY constraint failed`)},
 	{"constraint violation", regexp.MustCompile(`constraint failed`)},
 	{"database error", regexp.MustCompile(`SQLSTATE|\bpq: |\bError \d{4}\b|SQL logic error|sqlite3: |database is locked`)},
+	{"a call's response can't be decoded", regexp.MustCompile(`response can't be decoded`)},
 	{"timeout", regexp.MustCompile(`deadline exceeded|i/o timeout|Client\.Timeout|timed out`)},
 	{"canceled context", regexp.MustCompile(`context canceled`)},
 	{"network error", regexp.MustCompile(`connection refused|connection reset|no such host|broken pipe`)},
