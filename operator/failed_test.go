@@ -99,7 +99,7 @@ func TestEventThatWaitsForCall(t *testing.T) {
 	s.run(t, "executed", "payment.capture", "O-7", `"ch_1"`)
 	require.Error(t, s.deliver(t, "order/7", "", pay))
 	_, body = request(t, http.MethodGet, s.URL+"?event=order/7", nil)
-	require.Contains(t, body, "cannot unmarshal string")
+	require.Contains(t, body, "fit the type operator_test.receipt")
 	require.Contains(t, body, `href="?event=payment.capture%2fO-7"`)
 	require.Contains(t, s.run(t, "executed", "payment.capture", "O-7", `{"Charge":"ch_1"}`), `response     "ch_1"`)
 	require.NoError(t, s.deliver(t, "order/7", "", pay))

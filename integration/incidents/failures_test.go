@@ -50,7 +50,7 @@ func rejectOrdersFromAbroad(s *shop) {
 	}
 	orders[1].IsDeclined = true
 	s.send(orders...)
-	s.awaitCount("idempotency_change", 31)
+	s.awaitCount("idempotency_change where action = 'final-failure'", 31)
 	s.pass(1, sums{`outcome="failed"`: 31})
 }
 
@@ -77,7 +77,7 @@ func declineSomeOrders(s *shop) {
 		orders[i].IsDeclined = i%50 == 0
 	}
 	s.send(orders...)
-	s.awaitCount("idempotency_change", 6)
+	s.awaitCount("idempotency_change where action = 'final-failure'", 6)
 	s.awaitCount("label", len(s.sent)-6)
 	s.awaitCount("history", len(s.sent))
 }
