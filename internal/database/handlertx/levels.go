@@ -35,9 +35,6 @@ type Levels struct {
 	// guesser chooses the level for subscribers that Named doesn't cover.
 	guesser
 
-	// IndirectReads helps to detect stale reads on MySQL, which call for a higher level.
-	IndirectReads
-
 	// begins decides which events get a spare savepoint.
 	begins beginPredictor
 }

@@ -174,19 +174,6 @@ explain insert into `shop`.idempotency_produced_message (subscriber_id, event_id
 -- Open
 show variables where variable_name in ('transaction_isolation', 'tx_isolation');
 
--- Open
-select
-	exists (select 1 from information_schema.triggers where event_object_schema = database() and lower(action_statement) regexp 'select|call|[.][a-z0-9_`]+[(]') or
-	exists (select 1 from information_schema.routines where routine_schema = database() and routine_type = 'FUNCTION' and lower(coalesce(routine_definition, 'select')) regexp 'select|call|[.][a-z0-9_`]+[(]');
-
--- Open
-select table_name from information_schema.views where table_schema = database();
-
--- Open
-select event_object_schema from information_schema.triggers where lower(action_statement) regexp 'select|call|[.][a-z0-9_`]+[(]'
-	union all select routine_schema from information_schema.routines where routine_type = 'FUNCTION' and lower(coalesce(routine_definition, 'select')) regexp 'select|call|[.][a-z0-9_`]+[(]'
-	union all select table_schema from information_schema.views where table_schema not in ('mysql', 'sys', coalesce(database(), ''));
-
 -- Migrate parking
 select count(*) from `shop`.idempotency_parked, `shop`.idempotency_parked_name where id = 0 limit 1;
 

@@ -175,16 +175,3 @@ explain insert into `shop`.idempotency_produced_message (shard_key, subscriber_i
 
 -- Open
 show variables where variable_name in ('transaction_isolation', 'tx_isolation');
-
--- Open
-select
-	exists (select 1 from information_schema.triggers where event_object_schema = database() and lower(action_statement) regexp 'select|call|[.][a-z0-9_`]+[(]') or
-	exists (select 1 from information_schema.routines where routine_schema = database() and routine_type = 'FUNCTION' and lower(coalesce(routine_definition, 'select')) regexp 'select|call|[.][a-z0-9_`]+[(]');
-
--- Open
-select table_name from information_schema.views where table_schema = database();
-
--- Open
-select event_object_schema from information_schema.triggers where lower(action_statement) regexp 'select|call|[.][a-z0-9_`]+[(]'
-	union all select routine_schema from information_schema.routines where routine_type = 'FUNCTION' and lower(coalesce(routine_definition, 'select')) regexp 'select|call|[.][a-z0-9_`]+[(]'
-	union all select table_schema from information_schema.views where table_schema not in ('mysql', 'sys', coalesce(database(), ''));
