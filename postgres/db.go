@@ -81,7 +81,9 @@ func (db *DB) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
 }
 
 // CopyFrom bulk-inserts rows into a table. In a handler's transaction, source must not run
-// statements of its own, because they would block waiting for the copy to finish.
+// statements of its own, because they would block waiting for the copy to finish. If source fails
+// there, the returned error wraps the source's, so it can report an outage with
+// [idempotency.Unavailable].
 func (db *DB) CopyFrom(
 	ctx context.Context,
 	table pgx.Identifier,

@@ -64,7 +64,7 @@ func TestSilentShardHidesNoOther(t *testing.T) {
 
 		require.Less(t, time.Since(began), 4*time.Second, "on the test's own clock")
 		const timedOut = "failed events: shard &#34;absent&#34;: the shard&#39;s database didn&#39;t respond in time"
-		for _, part := range []string{"out of paper", "<svg", timedOut} {
+		for _, part := range []string{"healthy/2", "<svg", timedOut} {
 			require.Contains(t, page, part)
 		}
 		_, err := store.Failed(t.Context(), "healthy/2", 1)
