@@ -108,7 +108,15 @@ func newSlowBroker(t *testing.T) (b *Broker, entered <-chan struct{}, confirm fu
 // A forwarder that waited for the lock would keep its connection meanwhile.
 func testIdleTakesNoWriteLock(t *testing.T, f file, key outbox.Option) {
 	s := f.store(t)
-	empty, leased := Open(t, s.Pool, key, outbox.WithName("empty")), Open(t, s.Pool, key)
+	owner := outbox.WithOwner("shop")
+	for _, name := range []string{"empty", ""} {
+		// An outbox's very first start does write, to record its owner.
+		first, err := outbox.OpenPublisher(t.Context(), s.Pool, NewBroker(), owner, outbox.WithName(name))
+		require.NoError(t, err)
+		first.Start(t.Context(), nil)
+		require.NoError(t, first.Shutdown())
+	}
+	empty, leased := Open(t, s.Pool, key, owner, outbox.WithName("empty")), Open(t, s.Pool, key, owner)
 	Publish(t, s.Pool, leased, "a1")
 	s.Exec(t, "insert into idempotency_outbox_lease values (1, '9999')")
 	f.lock(t, "begin immediate")
@@ -121,7 +129,7 @@ func testIdleTakesNoWriteLock(t *testing.T, f file, key outbox.Option) {
 		synctest.Wait()
 		require.Zero(t, s.Pool.Stats().InUse)
 	}
-	require.Equal(t, 1, Backlog(t, Open(t, s.Pool)), "a start needs no lock")
+	require.Equal(t, 1, Backlog(t, Open(t, s.Pool, owner)), "a start needs no lock")
 	require.Equal(t, "a1", Head(t, s, defaultTable).UUID)
 	all, err := s.ListOutboxes(t.Context())
 	require.NoError(t, err)
