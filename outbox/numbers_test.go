@@ -9,7 +9,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -86,46 +86,45 @@ func TestDiscardLeavesAnotherMessageWithTheSameNumber(t *testing.T) {
 	}
 }
 
-func TestNewLogsASequenceThatIsBehind(t *testing.T) {
+func TestNewRefusesASequenceThatIsBehind(t *testing.T) {
 	t.Parallel()
-	s, log := setup(t), &logtest.Log{}
-	start := func() []string {
-		_, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema), outbox.WithLogger(log.Logger()))
-		require.NoError(t, err)
-		return log.With("level=ERROR", "sequence")
+	s := setup(t)
+	start := func() error {
+		_, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema))
+		return err
 	}
-	require.Empty(t, start())
+	require.NoError(t, start())
 	s.publish(t, "1", "2")
-	require.Empty(t, start())
+	require.NoError(t, start())
 
 	s.rewind(t)
 
-	require.Len(t, start(), 1)
+	err := start()
+	require.ErrorIs(t, err, idempotency.ErrSetup)
+	require.ErrorContains(t, err, "advance the sequence with setval")
 
 	page, err := os.ReadFile("../docs/tables.md")
 	require.NoError(t, err)
 	require.NoError(t, parking.Migrate(t.Context(), s.store))
 	s.rewind(t)
 	s.exec(t, string(regexp.MustCompile("(?s)## Move the database.*?```sql\n(.*?)```").FindSubmatch(page)[1]))
-	require.Len(t, start(), 1, "the statements of the manual must end the error")
+	require.NoError(t, start(), "the statements of the manual must end the error")
 }
 
-func TestNewLogsASequenceWithACache(t *testing.T) {
+func TestNewRefusesASequenceWithACache(t *testing.T) {
 	t.Parallel()
-	s, log := setup(t), &logtest.Log{}
-	start := func() []string {
-		_, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema), outbox.WithLogger(log.Logger()))
-		require.NoError(t, err)
-		return log.With("sequence")
+	s := setup(t)
+	start := func() error {
+		_, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema))
+		return err
 	}
-	require.Empty(t, start())
+	require.NoError(t, start())
 
 	s.exec(t, "alter sequence {table}_offset_seq cache 2")
 
-	lines := start()
-	require.Len(t, lines, 1)
-	require.Contains(t, lines[0], "level=ERROR")
+	err := start()
+	require.ErrorIs(t, err, idempotency.ErrSetup)
 
-	s.exec(t, regexp.MustCompile(`run: (.*?)"`).FindStringSubmatch(lines[0])[1])
-	require.Len(t, start(), 1, "the statement in the log must end the error")
+	s.exec(t, regexp.MustCompile(`run: (.*)`).FindStringSubmatch(err.Error())[1])
+	require.NoError(t, start(), "the statement in the error must end it")
 }

@@ -42,7 +42,7 @@ type cluster struct {
 	service service
 }
 
-// newCluster creates the tables, and checks that the library reports exactly those that lack the guide's statements.
+// newCluster creates the tables. Unless it follows the guide, their triggers pass the library's check but do nothing.
 func newCluster(t *testing.T, store string, followsGuide bool) cluster {
 	t.Helper()
 	c := cluster{Run: killtest.Begin(t, 4)}
@@ -61,9 +61,8 @@ func newCluster(t *testing.T, store string, followsGuide bool) cluster {
 
 	c.Exec(c.admin, "create schema "+name)
 	t.Cleanup(func() { c.Exec(c.admin, "drop schema "+name+" cascade; drop role if exists "+name) })
-	var log logtest.Log
-	killtest.Must(sqlstore.Open(t.Context(), c.admin, sqlstore.PostgreSQL(), sqlstore.WithLogger(log.Logger())))
-	require.Len(t, log.With("ERROR", "Citus commits this table apart"), 1, "Open came before the first distributed table")
+	_, err := sqlstore.Open(t.Context(), c.admin, sqlstore.PostgreSQL())
+	require.ErrorContains(t, err, "add the two-phase commit trigger", "Open came before the first distributed table")
 	for _, box := range outboxes {
 		require.NoError(t, outbox.Migrate(t.Context(), c.admin, outbox.WithName(box), outbox.WithDelays()))
 	}
@@ -72,14 +71,14 @@ func newCluster(t *testing.T, store string, followsGuide bool) cluster {
 		select create_distributed_table('effect', 'event_key', shard_count => 4)`)
 	c.Exec(c.admin, "grant insert on effect to "+name+"; grant usage on sequence effect_id_seq to "+name)
 
-	reports := 1 + len(outboxes)
-	if followsGuide {
-		c.Exec(c.admin, citustest.Statements(t, name))
-		reports = 0
+	c.Exec(c.admin, citustest.Statements(t, name))
+	if !followsGuide {
+		c.Exec(c.admin, `create or replace function idempotency_two_phase() returns trigger language plpgsql
+			as 'begin if false then delete from idempotency_two_phase; end if; return null; end'`)
 	}
 	var start logtest.Log
 	c.service.open(t.Context(), start.Logger()).close()
-	require.Len(t, start.With("Citus"), reports)
+	require.Empty(t, start.With("Citus"))
 	return c
 }
 

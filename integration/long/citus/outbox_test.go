@@ -52,11 +52,12 @@ func TestFailedCommitLeavesNoRowWithoutItsDelayedMessage(t *testing.T) {
 }
 
 func TestDelaysAreRefusedWithoutTheTrigger(t *testing.T) {
-	c := newCluster(t, "sqlstore", false)
+	c := newCluster(t, "sqlstore", true)
+	c.Exec(c.admin, "drop trigger two_phase on idempotency_outbox_delayed")
 
 	_, err := outbox.New(t.Context(), c.admin, outbox.WithDelays())
 
-	require.ErrorContains(t, err, "a crash can lose a delayed message")
+	require.ErrorContains(t, err, "idempotency_outbox_delayed separately")
 }
 
 // publishAndFailCommit writes a row on a worker and publishes msg, in a transaction that the

@@ -53,8 +53,6 @@ const (
 
 	MissingSchema Label = "a missing schema of the search path will hide the table once it exists"
 
-	CitusTable Label = "Citus commits this table apart from your rows, so a crash can repeat an event or lose a message"
-
 	CitusTrigger Label = "the trigger for Citus fails each insert of this role"
 )
 
@@ -63,8 +61,6 @@ const (
 	OutboxKeyPanic Label = "the function of outbox.WithKey panicked, so such messages share one ordering key"
 
 	OutboxWithoutLease Label = "outbox cannot take its lease, so each instance may publish each message"
-
-	OutboxSequenceCache Label = "the outbox's sequence has a cache, so messages are sent out of order"
 
 	OutboxPublishers Label = "outbox has two publishers, and each gets some of its messages"
 

@@ -12,10 +12,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// CheckCitus logs a problem if Citus could commit an insert into the table separately from the
-// handler's writes on a worker node. The table name must include its quoted schema. A problem never
-// prevents startup, because the handlers may not use any distributed tables. The only error is
-// [tables.ErrUnavailable].
+// CheckCitus returns an error that wraps [idempotency.ErrSetup] if Citus could commit an insert into
+// the table separately from the handler's writes on a worker node. The table name must include its
+// quoted schema. It logs lesser problems, and its only other error is [tables.ErrUnavailable].
 //
 // The fix, described in docs/guides/citus.md, is a trigger that makes each insert also write to a
 // table managed by Citus. One such write switches the whole transaction to two-phase commit. Since
@@ -23,23 +22,13 @@ import (
 // checked.
 func CheckCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table string) error {
 	state, ok, err := inspectCitus(ctx, db, log, table)
-	if ok {
-		logCitusProblem(ctx, log, state, table)
-	}
-	return err
-}
-
-// RequireCitusTrigger is the stricter form of [CheckCitus] for a table of delayed messages. If Citus
-// is in use and the trigger is missing, it returns an error that wraps [idempotency.ErrSetup].
-func RequireCitusTrigger(ctx context.Context, db *sql.DB, log *slog.Logger, table string) error {
-	state, ok, err := inspectCitus(ctx, db, log, table)
 	if !ok {
 		return err
 	}
 	if state.isInUse && !state.hasTrigger {
-		return fmt.Errorf("%w: WithDelays: Citus commits table %s separately from your distributed tables, "+
-			"so a crash can lose a delayed message; add the two-phase commit trigger to that table "+
-			"(see docs/guides/citus.md#delayed-messages)",
+		return fmt.Errorf("%w: Citus commits table %s separately from your distributed tables, "+
+			"so a crash can repeat an event or lose a message; add the two-phase commit trigger to that table "+
+			"(see docs/guides/citus.md#setup)",
 			idempotency.ErrSetup, table)
 	}
 
@@ -74,24 +63,14 @@ func inspectCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table strin
 }
 
 func logCitusProblem(ctx context.Context, log *slog.Logger, state citusState, table string) {
-	if state.hasTrigger && state.mayDelete {
-		return
-	}
-
 	switch {
-	case state.hasTrigger:
+	case state.hasTrigger && !state.mayDelete:
 		msg := logs.RecordMistake(logs.CitusTrigger,
 			"idempotency: the trigger for Citus fails each insert of this role; "+
 				"grant the role DELETE on the table that the trigger deletes from (see docs/guides/citus.md#setup)")
 		log.ErrorContext(ctx, msg, "table", table)
 
-	case state.isInUse:
-		msg := logs.RecordMistake(logs.CitusTable, "idempotency: Citus commits this table apart from your rows, "+
-			"so a crash can repeat an event or lose a message; "+
-			"add the two-phase commit trigger to this table (see docs/guides/citus.md#setup)")
-		log.ErrorContext(ctx, msg, "table", table)
-
-	default:
+	case !state.hasTrigger:
 		log.WarnContext(ctx,
 			"idempotency: Citus is installed; add the two-phase commit trigger to this table "+
 				"before you distribute any of your own, or a crash could repeat an event or lose a message "+

@@ -24,7 +24,7 @@ const citusCatalogue = `create table label ();
 	grant select on pg_dist_partition to public;
 	create function citus_add_local_table_to_metadata(regclass) returns void language sql as 'insert into pg_dist_partition values ($1)'`
 
-const commitsApart = `level=ERROR msg="idempotency: Citus commits this table apart`
+const commitsApart = "separately from your distributed tables"
 
 func TestCitusIsReportedByStores(t *testing.T) {
 	t.Parallel()
@@ -59,12 +59,16 @@ func TestCitusIsReportedByStores(t *testing.T) {
 			s := newStandIn(t, c.change)
 			var onPgx, onSQL logtest.Log
 
-			_, err := postgres.Open(t.Context(), s.pool, postgres.WithSchema(s.schema), postgres.WithLogger(onPgx.Logger()))
-			require.NoError(t, err)
-			_, err = sqlstore.New(t.Context(), s.db, sqlstore.PostgreSQL(), sqlstore.WithLogger(onSQL.Logger()))
-			require.NoError(t, err)
+			_, pgxErr := postgres.Open(t.Context(), s.pool, postgres.WithSchema(s.schema), postgres.WithLogger(onPgx.Logger()))
+			_, sqlErr := sqlstore.New(t.Context(), s.db, sqlstore.PostgreSQL(), sqlstore.WithLogger(onSQL.Logger()))
 
-			for _, log := range []*logtest.Log{&onPgx, &onSQL} {
+			for log, err := range map[*logtest.Log]error{&onPgx: pgxErr, &onSQL: sqlErr} {
+				if c.want == commitsApart {
+					require.ErrorIs(t, err, idempotency.ErrSetup)
+					require.ErrorContains(t, err, claimTable+" "+commitsApart)
+					continue
+				}
+				require.NoError(t, err)
 				if c.want == "" {
 					require.Empty(t, log.With())
 					continue
@@ -79,17 +83,18 @@ func TestCitusIsReportedByStores(t *testing.T) {
 
 func TestCitusIsReportedByEachOutbox(t *testing.T) {
 	t.Parallel()
-	for _, table := range []string{"idempotency_outbox", "idempotency_" + citustest.OutboxName + "_outbox"} {
+	tables := map[string]string{"": "idempotency_outbox", citustest.OutboxName: "idempotency_" + citustest.OutboxName + "_outbox"}
+	for unsafe, table := range tables {
 		s := newStandIn(t, "drop trigger two_phase on "+table)
-		var log logtest.Log
 
-		for _, name := range []string{"", citustest.OutboxName} {
-			_, err := outbox.New(t.Context(), s.db, outbox.WithName(name), outbox.WithLogger(log.Logger()))
-			require.NoError(t, err)
+		for name := range tables {
+			_, err := outbox.New(t.Context(), s.db, outbox.WithName(name))
+			if name == unsafe {
+				require.ErrorContains(t, err, table+" "+commitsApart)
+			} else {
+				require.NoError(t, err)
+			}
 		}
-
-		require.Len(t, log.With(), 1)
-		require.Len(t, log.With(commitsApart, table), 1, log.With())
 	}
 }
 

@@ -3,6 +3,9 @@ package dialect
 import (
 	"context"
 	"database/sql"
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency"
 )
 
 // dryRunShardKey is a shard key that every kind of Vitess vindex accepts.
@@ -105,7 +108,7 @@ func (p serverPool) runAndRollBack(ctx context.Context, isolation sql.IsolationL
 	return nil
 }
 
-// checkSequence logs an error if the message just stored in tx didn't raise the highest offset,
+// checkSequence returns an error if the message just stored in tx didn't raise the highest offset,
 // which means that the table's sequence has fallen behind its rows.
 func (p postgreSQL) checkSequence(ctx context.Context, tx Querier, highestBefore int64) error {
 	highestAfter, err := p.LastOffset(ctx, tx)
@@ -115,10 +118,9 @@ func (p postgreSQL) checkSequence(ctx context.Context, tx Querier, highestBefore
 	}
 
 	if highestAfter == highestBefore {
-		const text = "idempotency: outbox has a sequence that is behind the highest message number in its table, " +
-			"so new messages will be sent ahead of older ones; " +
-			"advance the sequence with setval (see docs/tables.md#move-the-database)"
-		p.log.ErrorContext(ctx, text, "table", p.table, "highest_number", highestBefore)
+		return fmt.Errorf("%w: outbox has a sequence that is behind the highest message number in its table (%d), "+
+			"so new messages would be sent ahead of older ones; "+
+			"advance the sequence with setval (see docs/tables.md#move-the-database)", idempotency.ErrSetup, highestBefore)
 	}
 	return nil
 }

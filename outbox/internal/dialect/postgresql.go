@@ -102,8 +102,7 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, cfg Config) (Dialect, error
 	return p, nil
 }
 
-// checkSequenceCache logs a mistake if each session draws its offsets from a block of its own. It
-// returns an error only if the database is unavailable.
+// checkSequenceCache returns an error if each session draws its offsets from a block of its own.
 func (p postgreSQL) checkSequenceCache(ctx context.Context) error {
 	const query = `select name from pg_get_serial_sequence($1, 'offset') name
 		join pg_sequence on seqrelid = to_regclass(name) where seqcache > 1`
@@ -123,9 +122,8 @@ func (p postgreSQL) checkSequenceCache(ctx context.Context) error {
 			"make sure the sequence is set to CACHE 1, or messages will be sent out of order"
 		p.log.WarnContext(ctx, text, "table", p.table, "err", err)
 	default:
-		text := "idempotency: the outbox's sequence has a cache, so messages are sent out of order; " +
-			"to turn the cache off, run: alter sequence " + sequence + " cache 1"
-		p.log.ErrorContext(ctx, logs.RecordMistake(logs.OutboxSequenceCache, text), "table", p.table)
+		return fmt.Errorf("%w: the outbox's sequence has a cache, so messages would be sent out of order; "+
+			"to turn the cache off, run: alter sequence %s cache 1", idempotency.ErrSetup, sequence)
 	}
 	return nil
 }

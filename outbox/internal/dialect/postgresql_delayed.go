@@ -35,7 +35,7 @@ func (p postgreSQL) OpenDelayed(ctx context.Context, cfg Config) (DelayedTable, 
 	}
 
 	d := postgreSQLDelayed{outbox: p}
-	if err := migrations.RequireCitusTrigger(ctx, p.db, cfg.log(), d.TableName()); err != nil {
+	if err := migrations.CheckCitus(ctx, p.db, cfg.log(), d.TableName()); err != nil {
 		return nil, err
 	}
 	return d, nil
