@@ -179,7 +179,7 @@ func (s *service) describe(t *testing.T) []string {
 		return []string{
 			fmt.Sprintf("dialect: %+v", db.Tables.Dialect),
 			fmt.Sprint("has an identity: ", !strings.HasPrefix(db.Tables.Identity, "pool ")),
-			fmt.Sprint("level: ", db.Levels.Default, ", routines read: ", db.Levels.RoutinesRead),
+			fmt.Sprint("level: ", db.Levels.Default),
 		}, nil
 	})
 	require.NoError(t, err)
