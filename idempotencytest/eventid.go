@@ -29,7 +29,8 @@ func copyWithNewID(event *message.Message) *message.Message {
 		eventCopy.Metadata.Set(idempotency.EventIDMetadata, nextID(id))
 	}
 
-	// The middleware refuses a message whose own ID, such as a CloudEvent's, no longer matches its UUID.
+	// The middleware refuses a message whose own ID, such as a CloudEvent's, no longer matches its
+	// UUID.
 	byDefault := coreevent.Reader{IsDefaultKey: true}
 	if byDefault.CheckOwnID(event) == nil && byDefault.CheckOwnID(eventCopy) != nil {
 		eventCopy.Metadata.Set(idempotency.EventIDMetadata, eventCopy.UUID)

@@ -63,8 +63,8 @@ func NewParker(ctx context.Context, msg *message.Message) Parker {
 
 // originalIdentity returns the identity that a corrected event had before its correction. Claiming
 // with that identity makes a later copy of the original message a duplicate. An event that's stored
-// under a placeholder keeps its identity too, or it could never be retried. The result is nil for any
-// other event.
+// under a placeholder keeps its identity too, or it could never be retried. The result is nil for
+// any other event.
 func originalIdentity(retry *Leased) *event.Claim {
 	if retry == nil || (!retry.IsCorrected && !event.HasPlaceholder(retry.EventID)) {
 		return nil

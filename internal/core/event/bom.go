@@ -11,12 +11,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
-// legacyBOMModeKey is the context key for a bool. If it's true, [CloudEventKey] doesn't parse a payload
-// that starts with a byte order mark (BOM).
+// legacyBOMModeKey is the context key for a bool. If it's true, [CloudEventKey] doesn't parse a
+// payload that starts with a byte order mark (BOM).
 //
 // [preferLegacyBOMID] and [Reader.checkBOM] set it on a copy of the message. It's read by
-// [cloudEventAttributes], and by preferLegacyBOMID, which leaves a chosen mode alone. It can't be an
-// argument because it has to pass through users' key functions, which receive only the message.
+// [cloudEventAttributes], and by preferLegacyBOMID, which leaves a chosen mode alone. It can't be
+// an argument because it has to pass through users' key functions, which receive only the message.
 type legacyBOMModeKey struct{}
 
 // preferLegacyBOMID wraps keyFunc so that a payload with a BOM keeps the event ID it had in older

@@ -13,7 +13,8 @@ const IDMetadata = "event_id"
 // uuidMetadata is the header in which Watermill's marshalers send a message's UUID.
 const uuidMetadata = "_watermill_message_uuid"
 
-// maxNameLength is the size of a buffer that keeps [normalizeName] from allocating for typical names.
+// maxNameLength is the size of a buffer that keeps [normalizeName] from allocating for typical
+// names.
 const maxNameLength = 64
 
 // These are the metadata keys that can hold each attribute of an event, in order of precedence.

@@ -20,8 +20,9 @@ const keepIDsAdvice = "if the UUID identifies the event, or this handler has pro
 // resent copy would be processed twice.
 //
 // We can't just use that ID. Claims and other instances may go by the UUID, and a relay may have
-// copied the ID onto distinct messages, so only the user can choose. Call CheckOwnID only for an event
-// that has no claim: if a processed event were refused, a replay with another key would repeat it.
+// copied the ID onto distinct messages, so only the user can choose. Call CheckOwnID only for an
+// event that has no claim: if a processed event were refused, a replay with another key would
+// repeat it.
 func (r *Reader) CheckOwnID(msg *message.Message) error {
 	if !r.IsDefaultKey {
 		return r.checkBOM(msg)
@@ -38,8 +39,8 @@ func (r *Reader) CheckOwnID(msg *message.Message) error {
 		fault.ErrInvalidKey, description, fix, keepIDsAdvice)
 }
 
-// findOwnID describes an ID in msg that differs from its UUID, and how to deduplicate on that ID. Both
-// results are empty if there's none.
+// findOwnID describes an ID in msg that differs from its UUID, and how to deduplicate on that ID.
+// Both results are empty if there's none.
 func findOwnID(msg *message.Message) (description, fix string) {
 	const useCloudEventKey = "use WithKey(CloudEventKey)"
 
@@ -117,8 +118,8 @@ func hasDistinctCloudEventID(msg *message.Message) bool {
 	return err == nil && !strings.HasSuffix(id, " "+msg.UUID)
 }
 
-// hasDistinctSNSID reports whether the payload is the envelope that Amazon SNS wraps a message in, and
-// the UUID wasn't taken from it. SQS then makes up a UUID for each copy.
+// hasDistinctSNSID reports whether the payload is the envelope that Amazon SNS wraps a message in,
+// and the UUID wasn't taken from it. SQS then makes up a UUID for each copy.
 func hasDistinctSNSID(msg *message.Message) bool {
 	if !bytes.Contains(msg.Payload, []byte(`TopicArn"`)) {
 		return false

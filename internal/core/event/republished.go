@@ -12,11 +12,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
-// republishedMetadata marks a message that a handler published with its own event ID and topic name.
+// republishedMetadata marks a message that a handler published with its own event ID and topic
+// name.
 //
 // That's a mistake if the message returns to the handler, but correct in a relay to another broker,
-// and a publisher doesn't reveal which it is. Remembering the event ID wouldn't do, because the copy
-// may reach another instance, and a relay gets ordinary duplicates too.
+// and a publisher doesn't reveal which it is. Remembering the event ID wouldn't do, because the
+// copy may reach another instance, and a relay gets ordinary duplicates too.
 const republishedMetadata = "idempotency_republished"
 
 var errRepublished = fmt.Errorf("%w: the handler published its own event ID to its own topic; "+
@@ -39,9 +40,9 @@ func IsRepublished(metadata message.Metadata, key Key) bool {
 	return mark != "" && strings.HasPrefix(mark, republishedMark(key))
 }
 
-// isRepublishedAfter reports whether msg was published by the handler that committed record. A marked
-// message can also be the one that was claimed, for example behind a relay whose consumer has the same
-// subscriber ID in another database.
+// isRepublishedAfter reports whether msg was published by the handler that committed record. A
+// marked message can also be the one that was claimed, for example behind a relay whose consumer
+// has the same subscriber ID in another database.
 func isRepublishedAfter(msg *message.Message, record *Record) bool {
 	if !IsRepublished(msg.Metadata, record.Key) {
 		return false

@@ -9,13 +9,13 @@ import (
 )
 
 // A tag records one header in a fingerprint: a byte that says which header it is, and a hash of the
-// value. These headers can't be part of the digests, because a copy of an event may gain or lose one
-// on its way, for example in a dead-letter queue or with another marshaler.
+// value. These headers can't be part of the digests, because a copy of an event may gain or lose
+// one on its way, for example in a dead-letter queue or with another marshaler.
 const (
 	tagSize = 5
 
-	// maxTags is how many tags fit after two short digests. Together they're shorter than a digest, so
-	// releases that don't know about tags never find a match in them.
+	// maxTags is how many tags fit after two short digests. Together they're shorter than a digest,
+	// so releases that don't know about tags never find a match in them.
 	maxTags = 3
 )
 

@@ -11,8 +11,8 @@ import (
 	"github.com/oklog/ulid"
 )
 
-// maxTimeAhead is how far in the future an event's time may be. It allows for a producer that labels
-// its local time as UTC.
+// maxTimeAhead is how far in the future an event's time may be. It allows for a producer that
+// labels its local time as UTC.
 const maxTimeAhead = 24 * time.Hour
 
 // TimeFunc returns the time an event occurred.
@@ -35,8 +35,8 @@ func Time(msg *message.Message, eventID string) (time.Time, error) {
 	return rejectFuture(findTime(msg, eventID))
 }
 
-// rejectFuture turns a [TimeFunc]'s result into an error if no event can have happened at that time,
-// as when a GUID only resembles a time-based UUID.
+// rejectFuture turns a [TimeFunc]'s result into an error if no event can have happened at that
+// time, as when a GUID only resembles a time-based UUID.
 func rejectFuture(happenedAt time.Time, err error) (time.Time, error) {
 	if err == nil && time.Until(happenedAt) > maxTimeAhead {
 		return time.Time{}, errors.New("the event's time is more than a day in the future; " +

@@ -14,13 +14,13 @@ const originalPrefix = "kafka_unreadable."
 // decode a message.
 var decodeErrorMetadata = []string{"idempotency_unreadable", "kafka_unreadable"}
 
-// replayMetadata lists the metadata keys that Watermill's PoisonQueue and Requeuer set. A subscriber
-// that gives up on a record renames its headers, so they appear beside a decoding error only if that
-// error belongs to an earlier delivery.
+// replayMetadata lists the metadata keys that Watermill's PoisonQueue and Requeuer set. A
+// subscriber that gives up on a record renames its headers, so they appear beside a decoding error
+// only if that error belongs to an earlier delivery.
 var replayMetadata = []string{"reason_poisoned", "_watermill_requeuer_retries"}
 
-// HasStaleDecodeError reports whether msg is the dead letter of a message that some subscriber couldn't
-// decode.
+// HasStaleDecodeError reports whether msg is the dead letter of a message that some subscriber
+// couldn't decode.
 func HasStaleDecodeError(msg *message.Message) bool {
 	return hasMetadata(msg, decodeErrorMetadata...) && hasMetadata(msg, replayMetadata...)
 }
