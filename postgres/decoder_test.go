@@ -257,7 +257,12 @@ func TestBufferedRowsDecodeLikeThePool(t *testing.T) {
 	}
 	want := read(t.Context(), b.pool)
 
-	require.NoError(t, b.deliver(t, func(ctx context.Context, _ pgx.Tx) error {
+	require.NoError(t, b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
+		// Only the record's value shows that it needs a registered type.
+		var record any
+		require.NoError(t, tx.QueryRow(ctx, b.sql("select row('m'::{t}.size)")).Scan(&record))
+		require.Equal(t, []any{"m"}, record)
+
 		require.Equal(t, want, read(ctx, b.DB()))
 		require.Equal(t, want, read(ctx, b.DB()), "with the first result's map")
 		return nil

@@ -16,6 +16,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
@@ -103,6 +104,22 @@ func TestOutageOfACopySourceIsWaitedOut(t *testing.T) {
 		require.ErrorIs(t, errs[0], c.outage, name)
 		require.Equal(t, "57014", sqlstate.Of(errs[0]), name)
 	}
+}
+
+// If the outage outlasts the hold, the event must not count as one whose data was rejected, since
+// those are never retried.
+func TestSwallowedOutageOfACopySourceIsNoRejection(t *testing.T) {
+	t.Parallel()
+	s := open(t, "pgx")
+	source := pgx.CopyFromFunc(func() ([]any, error) { return nil, idempotency.Unavailable(errors.New("supplier: 503")) })
+
+	tx, _, err := s.store.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: withoutOption, EventID: "1"}})
+	require.NoError(t, err)
+	_, _ = tx.Raw().(pgx.Tx).CopyFrom(t.Context(), pgx.Identifier{s.schema, "item"}, []string{"id"}, source)
+	err = tx.Commit(t.Context(), nil)
+
+	require.ErrorIs(t, err, idempotency.ErrUnavailable)
+	require.False(t, fault.IsHiddenRefusal(err))
 }
 
 // pgx closes its connection if such a value isn't in the batch's first statement, which must not be
