@@ -35,6 +35,20 @@ func (s *service) protectedRouter(t *testing.T, publisher *outbox.Publisher, pre
 	return router
 }
 
+// startError returns the error that keeps router from running, if any.
+func startError(t *testing.T, router *message.Router) error {
+	t.Helper()
+	stopped := make(chan error, 1)
+	go func() { stopped <- router.Run(t.Context()) }()
+
+	select {
+	case err := <-stopped:
+		return err
+	case <-router.Running():
+		return nil
+	}
+}
+
 func TestServiceIsRecognizedByItsSubscriberOptions(t *testing.T) {
 	t.Parallel()
 	for _, option := range []func(name string) idempotency.Option{
@@ -69,7 +83,7 @@ func TestServiceThatStartsSecondIsRefused(t *testing.T) {
 		s.publish(t, "1")
 
 		router := s.protectedRouter(t, billing, "billing.")
-		require.ErrorContains(t, router.Run(t.Context()), `outbox.WithName("billing")`)
+		require.ErrorContains(t, startError(t, router), `outbox.WithName("billing")`)
 
 		tx := s.begin(t)
 		require.ErrorIs(t, billing.Publish("labels", label(outbox.InTx(t.Context(), tx), "")), idempotency.ErrSetup)
@@ -96,7 +110,7 @@ func TestServicesInOneProcess(t *testing.T) {
 		run(t, s.protectedRouter(t, s.openPublisher(t, broker), "stock."))
 
 		billing := s.openPublisher(t, newBroker(), quiet)
-		require.ErrorContains(t, s.protectedRouter(t, billing, "billing.").Run(t.Context()), `outbox.WithName("billing")`)
+		require.ErrorContains(t, startError(t, s.protectedRouter(t, billing, "billing.")), `outbox.WithName("billing")`)
 		err := billing.Publish("labels", label(outbox.InTx(t.Context(), s.begin(t)), ""))
 		require.ErrorIs(t, err, idempotency.ErrSetup)
 
