@@ -32,7 +32,7 @@ func TestDelayIsRefusedWithoutTheOption(t *testing.T) {
 		}), fix)
 	}
 
-	for _, publisher := range []message.Publisher{outboxes[1], outboxes[2], known} {
+	for _, publisher := range []message.Publisher{known, outboxes[1], outboxes[2]} {
 		require.ErrorContains(t, s.route(t, publisher, func(msg *message.Message) ([]*message.Message, error) {
 			return []*message.Message{label(msg.Context(), ""), reminder(msg.Context(), time.Hour)}, nil
 		}, nil), fix)
