@@ -1,6 +1,7 @@
 package idempotency_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -18,6 +19,8 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -63,6 +66,9 @@ type (
 	renaming struct{ Part struct{ Note, Charge string } }
 
 	talkative struct{}
+
+	// status has a default for a response that lacks it.
+	status string
 )
 
 func (a roundedAmount) MarshalJSON() ([]byte, error) { return json.Marshal(int(a)) }
@@ -92,6 +98,11 @@ func (r *renaming) UnmarshalJSON(text []byte) error {
 	err := json.Unmarshal(text, &wire)
 	r.Part.Charge = wire["Part"]["id"]
 	return err
+}
+
+func (s *status) UnmarshalText(text []byte) error {
+	*s = status(cmp.Or(string(text), "unknown"))
+	return nil
 }
 
 func (talkative) MarshalJSON() ([]byte, error) { panic("secret") }
@@ -159,6 +170,8 @@ func TestResponseThatLosesDataStopsItsEvent(t *testing.T) {
 
 	stopsAt(t, "preserve $.Detail", struct{ Detail any }{outcome{true}})
 	stopsAt(t, "preserve $[*]", map[string]any{"secret": int64(1<<53 + 1)})
+	stopsAt(t, "preserve $.Status", struct{ Status any }{status("declined")})
+	stopsAt(t, "preserve $.Number", struct{ Number any }{json.Number("9007199254740993")})
 	stopsAt(t, "preserve $[1]", []roundedAmount{1, 2.5})
 	stopsAt(t, "preserve $.reason", &forgetful{"ch_1", "secret"})
 	stopsAt(t, "preserve $.Receipt.declined", sdktest.Order{Receipt: sdktest.Decline()})
@@ -219,6 +232,18 @@ func TestResponseSurvives(t *testing.T) {
 
 	survives(t, struct{ N big.Int }{*big.NewInt(7)})
 	survives(t, big.NewFloat(0.1))
+	survives(t, struct {
+		ID     string
+		Fee    json.Number
+		Status status
+	}{ID: "ch_1"})
+	survives(t, pgtype.Numeric{Int: big.NewInt(100), Valid: true})
+	survives(t, pgtype.Date{Time: now, Valid: true})
+	survives(t, map[time.Time]int{now: 1})
+	survives(t, map[string]any{
+		"at": now, "id": uuid.New(), "fee": json.Number("100"), "took": time.Second,
+		"bytes": []byte("a"), "raw": json.RawMessage(`{"a": [1]}`),
+	})
 	survives(t, net.IP{192, 0, 2, 1})
 	survives(t, netip.MustParseAddr("192.0.2.1"))
 	survives(t, renaming{struct{ Note, Charge string }{Charge: "ch_1"}})

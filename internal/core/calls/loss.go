@@ -14,6 +14,8 @@ import (
 	"unicode/utf8"
 )
 
+var timeType = reflect.TypeFor[time.Time]()
+
 // Readers names the code that can read a response's unexported fields, as a list of qualified
 // function names or of package paths followed by a dot. An SDK's private field that none of this
 // code can reach isn't lost to the handler.
@@ -113,6 +115,9 @@ type comparison struct {
 	// repairs, if set, collects the JSON of each string with invalid UTF-8, followed by JSON that
 	// preserves the string. Those strings then don't count as lost.
 	repairs *[]string
+
+	// hasOwnFormat is set inside a type that has JSON methods, other than time.Time.
+	hasOwnFormat bool
 }
 
 type visit struct {
@@ -126,7 +131,14 @@ func (c comparison) findLoss(want, got reflect.Value, path string) string {
 	if want.Type() != got.Type() {
 		return c.findLossInInterface(want, got, path)
 	}
-	if isEqual, isKnown := compareByMethod(want, got); isKnown {
+
+	// An empty value has nothing to lose, even if UnmarshalJSON fills in a default.
+	if want.IsZero() {
+		return ""
+	}
+
+	c.hasOwnFormat = c.hasOwnFormat || decodesItself(want.Type()) && want.Type() != timeType
+	if isEqual, isKnown := c.compareByMethod(want, got); isKnown {
 		return pathUnless(isEqual, path)
 	}
 
@@ -169,9 +181,7 @@ func (c comparison) findLossInStruct(want, got reflect.Value, path string) strin
 	fields, isOpaque := fieldsOf(want.Type())
 	for _, f := range fields {
 		isReadable := f.IsExported() || isExposed || isOpaque || c.readers.include(f.PkgPath)
-
-		// UnmarshalJSON may fill in a skipped field that Do left empty.
-		if f.whySkipped != "" && (!isReadable || f.of(want).IsZero()) {
+		if f.whySkipped != "" && !isReadable {
 			continue
 		}
 
@@ -200,8 +210,17 @@ func (c comparison) findLossInMap(want, got reflect.Value, path string) string {
 		return ""
 	}
 
+	if got.Len() < want.Len() {
+		return path + "[*]"
+	}
+
+	lookUp := got.MapIndex
+	if decodesItself(want.Type().Key()) {
+		lookUp = lookUpByJSON(got)
+	}
+
 	for key, value := range want.Seq2() {
-		other := got.MapIndex(key)
+		other := lookUp(key)
 		if !other.IsValid() {
 			return path + "[*]"
 		}
@@ -212,9 +231,18 @@ func (c comparison) findLossInMap(want, got reflect.Value, path string) string {
 	return ""
 }
 
+// lookUpByJSON returns a replacement for m.MapIndex, for keys such as times that == can't compare.
+func lookUpByJSON(m reflect.Value) func(key reflect.Value) reflect.Value {
+	values := make(map[string]reflect.Value, m.Len())
+	for key, value := range m.Seq2() {
+		values[string(marshal(addressable(key)))] = value
+	}
+	return func(key reflect.Value) reflect.Value { return values[string(marshal(addressable(key)))] }
+}
+
 // findLossInInterface compares the content of an interface with the types that encoding/json has
-// chosen for it. An int may come back as an equal float64, but a struct or an enum has lost the type
-// that gave it its meaning.
+// chosen for it. An int may come back as an equal float64, and a time as its text, but a struct or
+// an enum has lost the type that gave it its meaning.
 func (c comparison) findLossInInterface(want, got reflect.Value, path string) string {
 	if got.Kind() == reflect.Interface && !got.IsNil() {
 		return c.findLoss(want, addressable(got.Elem()), path)
@@ -230,6 +258,10 @@ func (c comparison) findLossInInterface(want, got reflect.Value, path string) st
 		return ""
 	case want.Kind() == reflect.Pointer:
 		return c.findLoss(want.Elem(), got, path)
+	case hasStandardForm(want.Type()) && got.Kind() != reflect.Map && got.Kind() != reflect.Slice:
+		return pathUnless(isSameRequest(marshal(want), marshal(got)), path)
+	case want.Type() == reflect.TypeFor[json.RawMessage]():
+		return pathUnless(isSameRequest(want.Bytes(), marshal(got)), path)
 	case isList && got.Kind() == reflect.Slice:
 		return c.findLossInList(want, got, path)
 	case want.Kind() == reflect.Map && got.Kind() == reflect.Map && want.Type().Key() == got.Type().Key():
@@ -241,6 +273,14 @@ func (c comparison) findLossInInterface(want, got reflect.Value, path string) st
 	}
 }
 
+// hasStandardForm reports whether a handler would expect a value of type t to come back from an
+// interface as a string or a number.
+func hasStandardForm(t reflect.Type) bool {
+	standard := []reflect.Type{reflect.TypeFor[json.Number](), reflect.TypeFor[time.Duration](), reflect.TypeFor[[]byte]()}
+	isComposite := t.Kind() == reflect.Struct || t.Kind() == reflect.Array || t.Kind() == reflect.Slice
+	return slices.Contains(standard, t) || isComposite && decodesItself(t)
+}
+
 func (c comparison) isRepeat(want, got reflect.Value) bool {
 	pair := visit{want.Type(), want.Pointer(), got.Pointer()}
 	wasSeen := c.seen[pair]
@@ -249,14 +289,18 @@ func (c comparison) isRepeat(want, got reflect.Value) bool {
 }
 
 // compareByMethod compares values that have several representations, such as times and decimals.
-func compareByMethod(want, got reflect.Value) (isEqual, isKnown bool) {
-	t, timeType := want.Type(), reflect.TypeFor[time.Time]()
+func (c comparison) compareByMethod(want, got reflect.Value) (isEqual, isKnown bool) {
+	t := want.Type()
+	isTime := t.Kind() == reflect.Struct && t.ConvertibleTo(timeType)
 
 	switch {
-	case t.Kind() == reflect.Struct && t != timeType && t.ConvertibleTo(timeType):
-		return compareByMethod(addressable(want.Convert(timeType)), addressable(got.Convert(timeType)))
-	case t == reflect.TypeFor[big.Float]():
-		// The text has all the digits, but is parsed with another precision.
+	case isTime && c.hasOwnFormat:
+		// A date or a Unix time is meant to drop the rest of a time.Time.
+		return !got.IsZero(), true
+	case isTime && t != timeType:
+		return c.compareByMethod(addressable(want.Convert(timeType)), addressable(got.Convert(timeType)))
+	case t == reflect.TypeFor[big.Float](), isBigNumber(t):
+		// The text has all the digits, but is parsed with another precision or exponent.
 		return bytes.Equal(marshal(want), marshal(got)), true
 	case t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Uint8 && bytes.Equal(want.Bytes(), got.Bytes()):
 		return true, true
@@ -280,6 +324,15 @@ func compareByMethod(want, got reflect.Value) (isEqual, isKnown bool) {
 		}
 	}
 	return false, false
+}
+
+// isBigNumber reports whether t is a number with an exported mantissa, as pgtype.Numeric is.
+func isBigNumber(t reflect.Type) bool {
+	if t.Kind() != reflect.Struct || !decodesItself(t) {
+		return false
+	}
+	_, hasExponent := t.FieldByName("Exp")
+	return hasExponent && t.Field(0).Type == reflect.TypeFor[*big.Int]()
 }
 
 // hasAccessors reports whether a type has methods through which other packages could see its
