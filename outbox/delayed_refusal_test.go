@@ -10,6 +10,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -32,7 +33,7 @@ func TestDelayIsRefusedWithoutTheOption(t *testing.T) {
 		}), fix)
 	}
 
-	for _, publisher := range []message.Publisher{known, outboxes[1], outboxes[2]} {
+	for _, publisher := range []message.Publisher{gochannel.NewGoChannel(gochannel.Config{}, nil), outboxes[1], outboxes[2]} {
 		require.ErrorContains(t, s.route(t, publisher, func(msg *message.Message) ([]*message.Message, error) {
 			return []*message.Message{label(msg.Context(), ""), reminder(msg.Context(), time.Hour)}, nil
 		}, nil), fix)
@@ -116,15 +117,23 @@ func TestLeftOutHandlerMayPassOnItsEventsDelay(t *testing.T) {
 			idempotency.WithHandlers(func(string) bool { return false }))
 		require.NoError(t, err)
 		idem.Install(router)
-		orders := make(subscription, 1)
+		router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+			return func(msg *message.Message) ([]*message.Message, error) {
+				delay.Message(msg, delay.For(2*time.Hour)) // DelayOnError does this before a retry.
+				return next(msg)
+			}
+		})
+		orders, publisher := make(subscription, 1), s.openPublisher(t, broker)
 		defer close(orders)
-		router.AddHandler("relay", "orders", orders, "copies", s.openPublisher(t, broker), message.PassthroughHandler)
+		router.AddHandler("relay", "orders", orders, "copies", publisher, func(msg *message.Message) ([]*message.Message, error) {
+			return []*message.Message{copyMetadata(t.Context(), msg)}, publisher.Publish("copies", copyMetadata(msg.Context(), msg))
+		})
 		run(t, router)
 
 		orders <- event
 
 		await.Receive(t, event.Acked())
-		require.Len(t, broker.messages, 1)
+		require.Len(t, broker.messages, 2)
 	})
 }
 
@@ -139,4 +148,15 @@ func TestDelayIsLeftToABrokerThatDelays(t *testing.T) {
 
 	require.Len(t, broker.messages, 1)
 	require.Equal(t, 1, s.waiting(t))
+}
+
+func TestReturnedDelayIsLeftToTheUsersOwnPublisher(t *testing.T) {
+	t.Parallel()
+	s, broker := setup(t), newBroker()
+
+	require.NoError(t, s.route(t, ignoringDelays(t, broker), func(msg *message.Message) ([]*message.Message, error) {
+		return []*message.Message{reminder(msg.Context(), time.Hour)}, nil
+	}, nil))
+
+	require.Len(t, broker.messages, 1)
 }

@@ -97,7 +97,10 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	if err := o.loadOwner(ctx, nil); err != nil {
 		return nil, fmt.Errorf("outbox: New: %w", tables.AsWriteSetupError(ctx, err))
 	}
-	if err := o.checkOwner(); err != nil {
+
+	// A named outbox may belong to a module of this process that has yet to create its middleware, so
+	// its check waits until it's used.
+	if err := o.checkOwner(); err != nil && (!o.owner.isNamed || o.owner.declared != nil) {
 		return nil, fmt.Errorf("outbox: New: %w", err)
 	}
 
@@ -152,7 +155,7 @@ func open(ctx context.Context, db *sql.DB, opts []Option) (*Outbox, error) {
 		dialect:          d,
 		table:            d.TableName(),
 		checkedLocations: new(sync.Map),
-		owner:            new(ownership),
+		owner:            &ownership{isNamed: cfg.name != ""},
 		logger:           cfg.table.Logger,
 	}
 	if cfg.owner != nil {

@@ -30,6 +30,8 @@ type ownership struct {
 	// declared holds the name given to WithOwner, which replaces the process's own names.
 	declared []string
 
+	isNamed bool
+
 	// recorded holds the owner's names. It's nil if the table had no owner when it was last read.
 	recorded atomic.Pointer[[]string]
 

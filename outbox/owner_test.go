@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
@@ -70,6 +71,26 @@ func TestServiceIsRecognizedByItsSubscriberOptions(t *testing.T) {
 		_, err = outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema))
 		require.NoError(t, err)
 	}
+}
+
+func TestModuleMayOpenItsOutboxBeforeItsMiddleware(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker, prefix, named := setup(t), newBroker(), rand.Text(), outbox.WithName("billing")
+		earlier := s.openPublisher(t, newBroker(), named, outbox.WithOwner(prefix))
+		earlier.Start(t.Context(), nil)
+		require.NoError(t, earlier.Shutdown())
+		_, err := idempotency.New(s.store, idempotency.WithSubscriberPrefix("orders."))
+		require.NoError(t, err)
+
+		publisher := s.openPublisher(t, broker, named)
+		run(t, s.protectedRouter(t, publisher, prefix))
+
+		tx := s.begin(t)
+		require.NoError(t, publisher.Publish("labels", label(outbox.InTx(t.Context(), tx), "")))
+		require.NoError(t, tx.Commit())
+		await.Receive(t, broker.messages)
+	})
 }
 
 // Both services open the outbox before it has an owner.

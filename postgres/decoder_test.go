@@ -309,6 +309,7 @@ func TestOpenRowsKeepASharedCodecToThemselves(t *testing.T) {
 				}
 				results := tx.SendBatch(ctx, batch)
 				_, err = results.Exec()
+				_, _ = results.Query() //nolint:sqlclosecheck // Closing the batch closes them.
 				require.NoError(t, errors.Join(err, results.Close(), tx.QueryRow(ctx, "select 1.5").Scan(new(any))))
 
 				late, err = tx.Query(ctx, c.query) //nolint:sqlclosecheck // They're collected below.
@@ -321,4 +322,19 @@ func TestOpenRowsKeepASharedCodecToThemselves(t *testing.T) {
 			require.InDelta(t, 1.5, number, 0)
 		})
 	}
+}
+
+func TestEmptyResultKnowsItsColumnsTypes(t *testing.T) {
+	t.Parallel()
+	b := openTyped(t)
+
+	require.NoError(t, b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
+		rows, err := tx.Query(ctx, "select 1.5::numeric where false")
+		require.NoError(t, err)
+		defer rows.Close()
+
+		columnType, _ := rows.TypeMap().TypeForOID(rows.FieldDescriptions()[0].DataTypeOID)
+		require.NotEqual(t, pgtype.NumericCodec{}, columnType.Codec, "the connection has a codec of its own")
+		return rows.Err()
+	}))
 }

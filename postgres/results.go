@@ -113,8 +113,8 @@ func (r *bufferedResults) Close() error {
 		r.captureError()
 	}
 
-	for _, skipped := range r.results[r.consumed:] {
-		skipped.Close()
+	for _, rows := range r.results {
+		rows.Close()
 	}
 	r.consumed = len(r.results)
 	return r.err

@@ -160,11 +160,22 @@ func (r *bufferedRows) TypeMap() *pgtype.Map {
 		return nil
 	}
 	if r.decoder == nil {
-		return pgtype.NewMap()
+		return r.columnTypes()
 	}
 
 	r.decoder.isExposed = true
 	return r.decoder.own
+}
+
+// columnTypes returns a map for rows that are empty or closed, and so have no decoder.
+func (r *bufferedRows) columnTypes() *pgtype.Map {
+	r.event.types.mu.Lock()
+	defer r.event.types.mu.Unlock()
+
+	d := newDecoder(r.event.types, r.fields)
+	d.isExposed = true
+	defer d.close()
+	return d.own
 }
 
 func (r *bufferedRows) Conn() *pgx.Conn {

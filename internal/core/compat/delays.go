@@ -15,16 +15,21 @@ import (
 var packagesWithoutDelays = regexp.MustCompile(`^github\.com/(watermill-idempotency/idempotency/amqpmessage|` +
 	`ThreeDotsLabs/watermill-(amqp|aws|bolt|firestore|googlecloud|http|io|kafka|nats|redisstream|sqlite)/.*)$`)
 
-// IgnoresDelays reports whether pub is or wraps a publisher that sends every message immediately.
+// IgnoresDelays reports whether pub is known to send every message immediately. A wrapper of the
+// user's own may hold messages back, whatever it wraps.
 func IgnoresDelays(pub message.Publisher) bool {
-	return reaches(pub, sendsImmediately)
+	isUsers := func(v reflect.Value) bool {
+		v = concrete(v)
+		return v.IsValid() && !sendsImmediately(v) && !strings.HasPrefix(v.Type().PkgPath(), "github.com/ThreeDotsLabs/")
+	}
+	return reaches(pub, sendsImmediately) && !reaches(pub, isUsers)
 }
 
 // HonorsDelays reports whether pub is or wraps watermill-sql's delayed publisher, and wraps none
 // that ignores delays.
 func HonorsDelays(pub message.Publisher) bool {
 	isQueue := func(v reflect.Value) bool { return sqlSchemaName(concrete(v)) == "PostgreSQLQueueSchema" }
-	return reaches(pub, isQueue) && !IgnoresDelays(pub)
+	return reaches(pub, isQueue) && !reaches(pub, sendsImmediately)
 }
 
 // ReadsDelays reports whether pub, or the subscriber at its other end, may refuse, skip or delay a

@@ -124,16 +124,22 @@ func TestPublishersAreRecognizedBehindDecorators(t *testing.T) {
 		"default schema":      {withSchema(&watermillsql.DefaultMySQLSchema{}), delays.Ignored, false},
 		"user's schema":       {withSchema(DefaultQueueSchema{}), delays.Unknown, true},
 		"user's publisher":    {custom{}, delays.Unknown, true},
-		"two known":           {pair{channel, channel}, delays.Ignored, false},
-		"known and unknown":   {pair{channel, custom{}}, delays.Ignored, true},
-		"known and hidden":    {byTopic{Publisher: channel}, delays.Ignored, true},
+		"two known":           {pair{channel, channel}, delays.Unknown, false},
+		"known and unknown":   {pair{channel, custom{}}, delays.Unknown, true},
+		"known and hidden":    {byTopic{Publisher: channel}, delays.Unknown, true},
 		"outbox":              {declaring{channel, delays.Unknown}, delays.Unknown, false},
 		"outbox that refuses": {declaring{custom{}, delays.Ignored}, delays.Ignored, true},
 		"outbox with delays":  {declaring{channel, delays.Honored}, delays.Honored, false},
 	} {
-		for _, publisher := range []message.Publisher{test.publisher, &decorator{decorator{test.publisher}}} {
-			require.Equal(t, test.support, delays.SupportOf(publisher), name)
-			require.Equal(t, test.readsDelays, compat.ReadsDelays(publisher), name)
+		decorated := &decorator{decorator{test.publisher}}
+		require.Equal(t, test.readsDelays, compat.ReadsDelays(test.publisher), name)
+		require.Equal(t, test.readsDelays, compat.ReadsDelays(decorated), name)
+		require.Equal(t, test.support, delays.SupportOf(test.publisher), name)
+
+		// Only an outbox can still say what happens behind the user's decorator.
+		if _, isOutbox := test.publisher.(declaring); !isOutbox {
+			test.support = delays.Unknown
 		}
+		require.Equal(t, test.support, delays.SupportOf(decorated), name)
 	}
 }

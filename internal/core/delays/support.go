@@ -27,7 +27,7 @@ const (
 	Honored
 )
 
-// SupportOf classifies a publisher, looking through any decorators.
+// SupportOf classifies a publisher. It finds an outbox behind any decorators.
 func SupportOf(publisher message.Publisher) Support {
 	declared, isOutbox := compat.PublisherField(publisher, reflect.TypeFor[Support]())
 

@@ -93,7 +93,8 @@ func refuseDelays(inherited delays.Delay, produced, stored []*message.Message) e
 		}
 		if delay != inherited {
 			return fmt.Errorf("returned message %d has a delay, but would be sent immediately; "+
-				"open an outbox with outbox.WithDelays(), and pass its publisher to router.AddHandler", i)
+				"open an outbox with outbox.WithDelays(), and pass its publisher to router.AddHandler "+
+				"(if your broker or consumer honors the delay, see docs/reference/outbox.md#delays-without-the-option)", i)
 		}
 
 		// If the copy is published later, nothing shows the outbox that the delay was inherited.

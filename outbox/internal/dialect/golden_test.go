@@ -56,6 +56,8 @@ func TestDelaysAreRefusedOnVitess(t *testing.T) {
 	}
 }
 
+const lastOffset = `select coalesce((select`
+
 var goldenAnswers = goldentest.Answers{
 	"select version()":         {"8.4.2"},
 	"show columns":             {"", "", "", "", "", "STORED GENERATED"},
@@ -75,7 +77,7 @@ var goldenAnswers = goldentest.Answers{
 	"select coalesce(max(id)":  {1},
 	"0), length(envelope)":     {1, 1, 1},
 	`select (select "offset"`:  {1},
-	`select coalesce((select`:  {1},
+	lastOffset:                 {1},
 
 	"and has_sequence_privilege(sequence,": {"'shop.idempotency_outbox_pkey'", "'shop.idempotency_outbox_offset_seq'", 15},
 	"with server as materialized":          {1, 2, 777, 2, "10:10:"},
@@ -91,7 +93,10 @@ func record(t *testing.T, server *goldentest.Server) *goldentest.File {
 	ctx, f, quiet := t.Context(), server.NewFile(), outbox.WithLogger(watermill.NopLogger{})
 	f.Add("Migrate")(outbox.Migrate(ctx, server.DB, quiet))
 	server.Answer(goldentest.Answers{"select @@max_allowed_packet": {1 << 20}, "outbox_lease limit 1": {1}})
+	// The server's answers never change, which New would take for a sequence that's behind its rows.
+	server.Answer(goldentest.Answers{lastOffset: {0}})
 	f.Add("New")(outbox.New(ctx, server.DB, quiet))
+	server.Answer(goldentest.Answers{lastOffset: {1}})
 	dialect.RecordStatements(t, f, server.DB)
 	return f
 }
