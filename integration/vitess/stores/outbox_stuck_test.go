@@ -53,5 +53,7 @@ func testStuckOutbox(t *testing.T, store *sqlstore.Store, keyspace string) {
 	await.True(t, func() bool { return strings.Contains(status(), "it's too large; é") })
 
 	require.True(t, outboxtest.Discard(t, store, table, outboxtest.Head(t, store, table).Number))
-	await.Value(t, 0, func() int { return dbtest.SelectInt(t, db, "select count(*) from idempotency_change where id <> 'owner'") })
+	await.Value(t, 0, func() int {
+		return dbtest.SelectInt(t, db, "select count(*) from idempotency_change where id <> 'owner'")
+	})
 }
