@@ -70,7 +70,7 @@ func testCommitsWithTheClaim(t *testing.T, d dbtest.Driver) {
 	s.send(t, "1")
 	s.awaitEffects(t, map[string]int{"dead letter": 1, "failed": 1, "OrderFailed": 1})
 	s.awaitRows(t, 0, "idempotency_failure")
-	s.awaitRows(t, 1, "idempotency_change")
+	s.awaitRows(t, 1, "idempotency_change where action = 'final-failure'")
 	require.Regexp(t, `its OnFinalFailure callback ran .*\n +error +no such address`, s.run(t, "event", "1"))
 	require.Regexp(t, `final-failure +1 +no such address`, s.run(t, "changes", "ship"))
 	require.Regexp(t, `(?s)^Nothing here needs you.*FINAL FAILURE.*no such address`, s.run(t, "status"))

@@ -53,7 +53,7 @@ func (c Command) CheckAll(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, an
 	c.Fails(t, "no match was found", "forget", "--yes", "--", "shipping", "-2")
 	c.Fails(t, "the response isn't valid JSON", "executed", "payment", "1", "{", "--yes")
 	c.Succeeds(t, "", "executed", "payment", "1", `{"id":"ch_1"}`, "--yes")
-	c.Fails(t, `already has the response {"id":"ch_1"}`, "executed", "payment", "1", `{"id":"ch_2"}`, "--yes")
+	c.Fails(t, "already has a response", "executed", "payment", "1", `{"id":"ch_2"}`, "--yes")
 	require.Contains(t, c.Succeeds(t, "yes\n", "executed", "payment", "1", `{"id":"ch_2"}`), `{"id":"ch_1"}`)
 	require.Contains(t, c.Succeeds(t, "", "event", "payment/1"), `{"id":"ch_2"}`)
 	c.Fails(t, `is missing "id" and has "charge"`, "executed", "payment", "2", `{"charge":"ch_3"}`, "--yes")
