@@ -26,6 +26,7 @@ type lenient struct {
 // The returned publisher is safe for concurrent use. Closing it closes the wrapped publisher.
 func AllowUnrouted(publisher message.Publisher, topics ...string) message.Publisher {
 	if len(topics) == 0 {
+		//nolint:forbidigo // A publisher that refused every unrouted message would only fail much later.
 		panic("amqpmessage: AllowUnrouted needs the topics that may have no subscriber; " +
 			`list them, as in AllowUnrouted(publisher, "labels"), and leave out your dead-letter topics`)
 	}

@@ -173,6 +173,8 @@ func TestGoroutinesNeverShareATypeMap(t *testing.T) {
 		},
 		func(ctx context.Context, db postgres.Pool) error {
 			rows, _ := db.Query(ctx, numbers, 1.5)
+			defer rows.Close()
+
 			_, err := db.CopyFrom(ctx, pgx.Identifier{b.types, "price"}, []string{"amount"}, rows)
 			return err
 		},

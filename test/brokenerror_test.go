@@ -24,7 +24,7 @@ func (e *shopError) Unwrap() error { return e.cause }
 type outageError struct{}
 
 func (*outageError) Error() string        { return "closed for lunch" }
-func (*outageError) Is(target error) bool { return errors.Is(idempotency.ErrUnavailable, target) }
+func (*outageError) Is(target error) bool { return target == idempotency.ErrUnavailable }
 
 func TestErrorWhoseMethodsPanic(t *testing.T) {
 	t.Parallel()

@@ -115,7 +115,8 @@ func Receive(ctx context.Context, subscription Subscription, shutdown Shutdown, 
 	// Fall back to the subscription's cancellation if the broker has given the message none, as for
 	// the copy that watermill-redisstream redelivers. The end of a publisher's context doesn't mean
 	// that the broker wants the message back, and every redelivery would have that context too.
-	isPublishersContext := subscription.PreservesContext() || handlerctx.Carried(a.Ctx) != nil
+	publishingHandler := handlerctx.Carried(a.Ctx) //nolint:contextcheck // The message has its own context.
+	isPublishersContext := subscription.PreservesContext() || publishingHandler != nil
 	if isPublishersContext || a.Ctx.Done() == nil {
 		a.Ctx = splitContext{values: context.WithoutCancel(a.Ctx), Context: ctx}
 	}
