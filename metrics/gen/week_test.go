@@ -178,6 +178,6 @@ func TestHealthyWeek(t *testing.T) {
 		// The week would prove nothing unless the rules saw its busy handlers and its bad events.
 		check(`max by (subscriber) (max_over_time(`+wasBusy+`[1d])) == 1`, `{subscriber="smooth"}`, `{subscriber="office"}`),
 		check(`max(max_over_time(`+newlyFailedEvents+`{name="rare"}[7d])) >= bool 3`, `{}`),
-		check(`max(max_over_time(increase(`+finalFailures+`[5m])[7d:2m])) >= bool 10`, `{}`),
+		check(`max_over_time(sum(increase(`+finalFailures+`{subscriber="nightly"}[5m]))[1d:2m]) >= bool 10`, `{}`),
 	})
 }
