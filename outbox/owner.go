@@ -143,7 +143,7 @@ func (o *Outbox) otherOwnerError(owner, names []string) error {
 
 	return fmt.Errorf("%w: %q uses table %s, so %q would send that service's messages to its own broker; "+
 		`give this service its own outbox with outbox.WithName("%.32s"), `+
-		"or add outbox.WithOwner(%[2]q) if it's the same service with another subscriber prefix or ID",
+		"or add outbox.WithOwner(%[2]q) if it's the same service with another subscriber prefix or ID, or creates that middleware later",
 		errOtherOwner, owner[0], o.table, names[0], cmp.Or(suggestion, "my_service"))
 }
 

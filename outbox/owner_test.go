@@ -93,6 +93,23 @@ func TestModuleMayOpenItsOutboxBeforeItsMiddleware(t *testing.T) {
 	})
 }
 
+// The module later becomes a service of its own, which has to be recognized by its prefix.
+func TestModuleMayStartItsOutboxBeforeItsMiddleware(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, prefix, named := setup(t), rand.Text(), outbox.WithName("billing")
+		for range 40 {
+			_, err := idempotency.New(s.store, idempotency.WithSubscriberPrefix(rand.Text()))
+			require.NoError(t, err)
+		}
+		run(t, s.protectedRouter(t, s.openPublisher(t, newBroker(), named), prefix))
+
+		_, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema), named, outbox.WithOwner(prefix))
+
+		require.NoError(t, err)
+	})
+}
+
 // Both services open the outbox before it has an owner.
 func TestServiceThatStartsSecondIsRefused(t *testing.T) {
 	t.Parallel()

@@ -135,8 +135,11 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 	p.idleSince.Store(nil)
 
 	// The owner has to be settled before the first message is stored. Start can't return a refusal,
-	// but router.Run, Publish and the forwarder all repeat it.
-	_ = p.outbox.claimAtStartup(ctx)
+	// but router.Run, Publish and the forwarder all repeat it. A named outbox waits for its router,
+	// since the middlewares that exist so far may be those of other modules.
+	if router == nil || !p.outbox.owner.isNamed {
+		_ = p.outbox.claimAtStartup(ctx)
+	}
 	release := p.guardRouter(start)
 
 	p.forwarders.Go(func() {

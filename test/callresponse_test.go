@@ -176,6 +176,7 @@ func TestResponseThatLosesDataStopsItsEvent(t *testing.T) {
 	stopsAt(t, "preserve $.reason", &forgetful{"ch_1", "secret"})
 	stopsAt(t, "preserve $.Receipt.declined", sdktest.Order{Receipt: sdktest.Decline()})
 	stopsAt(t, "preserve $.Expanded", sdktest.Charge{Expanded: "secret"})
+	stopsAt(t, "preserve $.Lines", struct{ Lines any }{map[status]int{"declined": 1}})
 	stopsAt(t, "can't be encoded", math.NaN())
 	stopsAt(t, "encoded as JSON", talkative{})
 	stopsAt(t, "preserve $.Declined", struct { // The time's MarshalJSON is promoted.
@@ -230,6 +231,13 @@ func TestResponseSurvives(t *testing.T) {
 		header  http.Header
 	}{*sdktest.NewCharge(), []byte("{}"), http.Header{"A": nil}}).Charge.ID)
 
+	localMeanTime := time.FixedZone("New York", -17762)
+	require.True(t, survives(t, struct{ RefundedAt time.Time }{time.Time{}.In(localMeanTime)}).RefundedAt.IsZero())
+	require.Equal(t, "stolen_card", survives(t, struct{ Decline *sdktest.Error }{sdktest.NewError("stolen_card")}).Decline.Code)
+	require.Equal(t, map[string]any{"fee": 10.5, "limit": 1000.0, "lines": map[string]any{"1": "tea"}},
+		survives(t, map[string]any{"fee": json.Number("10.50"), "limit": json.Number("1e3"), "lines": map[int]string{1: "tea"}}))
+
+	survives(t, pgtype.Int8{Int64: 5})
 	survives(t, struct{ N big.Int }{*big.NewInt(7)})
 	survives(t, big.NewFloat(0.1))
 	survives(t, struct {
@@ -301,15 +309,38 @@ func TestUnusableResponseIsNoFinalFailure(t *testing.T) {
 	t.Parallel()
 	s := openShop(t)
 	call := idempotency.Call[string, float64]{Name: "capture", Do: func(context.Context, string, string) (float64, error) { return math.NaN(), nil }}
+	_, err := s.store.EndCall(t.Context(), idempotency.CallIntent{CallID: theCall, Request: []byte(`""`)}, []byte(`"of another type"`))
+	require.NoError(t, err)
 
-	_, err := s.Middleware.Middleware(func(msg *message.Message) ([]*message.Message, error) {
-		require.NoError(t, idempotency.OnFinalFailure(msg.Context(), func(ctx context.Context, _ error) error { return record(ctx, "canceled") }))
-		_, err := call.Once(msg.Context(), "P-1", "")
-		return nil, idempotency.Permanent(err)
-	})(order("1"))
+	for _, key := range []string{theCall.Key, "P-2"} {
+		_, err := s.Middleware.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+			require.NoError(t, idempotency.OnFinalFailure(msg.Context(), func(ctx context.Context, _ error) error { return record(ctx, "canceled") }))
+			_, err := call.Once(msg.Context(), key, "")
+			return nil, idempotency.Permanent(err)
+		})(order(key))
 
-	require.ErrorContains(t, err, "can't be decoded")
-	require.Empty(t, s.store.Effects())
+		require.ErrorContains(t, err, "can't be decoded")
+		require.Empty(t, s.store.Effects())
+	}
+}
+
+// Someone replaces the response while the event waits for its retry.
+func TestRetryReadsAnUnusableResponseAgain(t *testing.T) {
+	t.Parallel()
+	inBubble(t, "", func(t *testing.T) {
+		var s *shop
+		s = openShop(t, idempotency.WithObservers(func(context.Context, idempotency.Result) {
+			_, err := s.store.AnswerCall(t.Context(), theCall, []byte("5"))
+			require.NoError(t, err)
+		}))
+		_, err := s.store.EndCall(t.Context(), idempotency.CallIntent{CallID: theCall, Request: []byte(`""`)}, []byte(`"five"`))
+		require.NoError(t, err)
+
+		got, err := ask(s, "1", 0)
+
+		require.NoError(t, err)
+		require.Equal(t, 5, got)
+	})
 }
 
 func TestCallNameFromTheMessageFailsOnlyItsEvent(t *testing.T) {

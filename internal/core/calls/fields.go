@@ -16,9 +16,6 @@ import (
 var bookkeepingName = regexp.MustCompile(`^(XXX_.*|sizeCache|unknownFields|(?i:_?raw(json|body|response)?|json|` +
 	`(last|server|http)response|re(sult|sponse)metadata|requestid|forcesendfields|nullfields|extraproperties))$`)
 
-// fieldsByType caches [fieldsOf], since a response can have thousands of structs of one type.
-var fieldsByType sync.Map
-
 // field is a field of a struct or of one that it embeds, as encoding/json sees it.
 type field struct {
 	// StructField has an Index that starts at the outer struct.
@@ -39,15 +36,32 @@ type field struct {
 // hold bookkeeping. isOpaque reports whether JSON leaves out all of them.
 // The caller must not modify the result.
 func fieldsOf(t reflect.Type) (fields []field, isOpaque bool) {
-	get, ok := fieldsByType.Load(t)
-	if !ok {
-		get, _ = fieldsByType.LoadOrStore(t, sync.OnceValues(func() ([]field, bool) { return findFields(t) }))
-	}
-	return get.(func() ([]field, bool))() //nolint:forcetypeassert // Nothing else is stored.
+	l := layoutOf(t)
+	return l.fields, l.isOpaque
 }
 
-func findFields(t reflect.Type) (fields []field, isOpaque bool) {
-	fields = flatten(t, nil, nil)
+type layout struct {
+	fields   []field
+	isOpaque bool
+}
+
+var layoutOf = perType(findLayout)
+
+// perType caches the results of find, since a response can have thousands of values of one type.
+func perType[T any](find func(reflect.Type) T) func(reflect.Type) T {
+	var results sync.Map
+
+	return func(t reflect.Type) T {
+		result, ok := results.Load(t)
+		if !ok {
+			result, _ = results.LoadOrStore(t, find(t))
+		}
+		return result.(T) //nolint:forcetypeassert // Nothing else is stored.
+	}
+}
+
+func findLayout(t reflect.Type) layout {
+	fields := flatten(t, nil, nil)
 
 	for i, f := range fields {
 		isHidden := slices.ContainsFunc(fields, func(other field) bool { return other.hides(f) })
@@ -56,17 +70,18 @@ func findFields(t reflect.Type) (fields []field, isOpaque bool) {
 		}
 	}
 
-	isOpaque = !slices.ContainsFunc(fields, func(f field) bool { return f.whySkipped == "" })
+	isOpaque := !slices.ContainsFunc(fields, func(f field) bool { return f.whySkipped == "" })
 	isProtobuf := slices.ContainsFunc(fields, func(f field) bool { return f.Name == "unknownFields" })
 
-	return slices.DeleteFunc(fields, func(f field) bool {
+	fields = slices.DeleteFunc(fields, func(f field) bool {
 		// If a struct has nothing but unexported fields, they're its data, whatever their names.
 		hasTellingName := bookkeepingName.MatchString(f.Name) && (f.IsExported() || !isOpaque || isProtobuf)
 
 		// AWS exports its metadata, but as a struct whose own fields are unexported.
 		isSkipped := f.whySkipped != "" || f.Name == "ResultMetadata" && isOpaqueStruct(f.Type)
 		return isSkipped && (hasTellingName || f.Name == "_" || isMachinery(f.Type))
-	}), isOpaque
+	})
+	return layout{fields: fields, isOpaque: isOpaque}
 }
 
 // flatten lists the fields of t, with those of embedded structs in their place. outer has the
@@ -161,11 +176,11 @@ func isOpaqueStruct(t reflect.Type) bool {
 }
 
 // decodesItself reports whether a type's own method decides what its JSON means.
-func decodesItself(t reflect.Type) bool {
+var decodesItself = perType(func(t reflect.Type) bool {
 	pointer := reflect.PointerTo(t)
 	return pointer.Implements(reflect.TypeFor[json.Unmarshaler]()) ||
 		pointer.Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
-}
+})
 
 // pointee returns the type that t points to, or t itself if it isn't a pointer.
 func pointee(t reflect.Type) reflect.Type {

@@ -14,7 +14,13 @@ import (
 	"unicode/utf8"
 )
 
-var timeType = reflect.TypeFor[time.Time]()
+// wholeValue is the start of a JSON path.
+const wholeValue = "$"
+
+var (
+	timeType  = reflect.TypeFor[time.Time]()
+	errorType = reflect.TypeFor[error]()
+)
 
 // Readers names the code that can read a response's unexported fields, as a list of qualified
 // function names or of package paths followed by a dot. An SDK's private field that none of this
@@ -108,12 +114,15 @@ func (r Readers) include(pkg string) bool {
 type comparison struct {
 	readers Readers
 
+	// exposed has the packages whose methods the handler can call on the enclosing values.
+	exposed []string
+
 	// seen has the pairs of pointers and maps that were compared, since unexported fields can form
 	// cycles.
 	seen map[visit]bool
 
-	// repairs, if set, collects the JSON of each string with invalid UTF-8, followed by JSON that
-	// preserves the string. Those strings then don't count as lost.
+	// repairs, if set, collects the JSON of each value that has a [repair], followed by that repair.
+	// Those values then don't count as lost.
 	repairs *[]string
 
 	// hasOwnFormat is set inside a type that has JSON methods, other than time.Time.
@@ -125,11 +134,11 @@ type visit struct {
 	want, got uintptr
 }
 
-// findLoss returns the path to the first part of want that got lacks, or "". Both values must be
+// findLoss returns the path from want to its first part that got lacks, or "". Both values must be
 // addressable. The path has only names from the type, because a map's keys can be data.
-func (c comparison) findLoss(want, got reflect.Value, path string) string {
+func (c comparison) findLoss(want, got reflect.Value) string {
 	if want.Type() != got.Type() {
-		return c.findLossInInterface(want, got, path)
+		return c.findLossInInterface(want, got)
 	}
 
 	// An empty value has nothing to lose, even if UnmarshalJSON fills in a default.
@@ -137,95 +146,130 @@ func (c comparison) findLoss(want, got reflect.Value, path string) string {
 		return ""
 	}
 
-	c.hasOwnFormat = c.hasOwnFormat || decodesItself(want.Type()) && want.Type() != timeType
-	if isEqual, isKnown := c.compareByMethod(want, got); isKnown {
-		return pathUnless(isEqual, path)
+	if c.repairs != nil {
+		if repaired := repair(want); repaired != "" {
+			*c.repairs = append(*c.repairs, string(marshal(want)), repaired)
+			return ""
+		}
 	}
 
-	if want.Kind() == reflect.String && c.repairs != nil && !utf8.ValidString(want.String()) {
-		*c.repairs = append(*c.repairs, string(marshal(want)), rawLiteral(want.String()))
-		return ""
+	c.hasOwnFormat = c.hasOwnFormat || decodesItself(want.Type()) && want.Type() != timeType
+	if isEqual, isKnown := c.compareByMethod(want, got); isKnown {
+		return lostUnless(isEqual)
 	}
 
 	switch want.Kind() { //nolint:exhaustive // The other kinds are comparable.
 	case reflect.Pointer, reflect.Interface:
-		if want.IsNil() || got.IsNil() {
-			return pathUnless(want.IsNil() || isNull(want), path)
+		if got.IsNil() {
+			return lostUnless(isNull(want))
 		}
 		if want.Kind() == reflect.Interface {
-			return c.findLoss(addressable(want.Elem()), addressable(got.Elem()), path)
+			return c.findLoss(addressable(want.Elem()), addressable(got.Elem()))
 		}
 		if c.isRepeat(want, got) {
 			return ""
 		}
-		return c.findLoss(want.Elem(), got.Elem(), path)
+		return c.findLoss(want.Elem(), got.Elem())
 	case reflect.Struct:
-		return c.findLossInStruct(want, got, path)
+		return c.findLossInStruct(want, got)
 	case reflect.Slice, reflect.Array:
-		return c.findLossInList(want, got, path)
+		return c.findLossInList(want, got)
 	case reflect.Map:
-		return c.findLossInMap(want, got, path)
+		return c.findLossInMap(want, got)
 	case reflect.Func, reflect.Chan:
 		return ""
 	default:
-		return pathUnless(want.Equal(got), path)
+		return lostUnless(want.Equal(got))
 	}
 }
 
-func (c comparison) findLossInStruct(want, got reflect.Value, path string) string {
-	isExposed := hasAccessors(want.Type())
-	if isExposed {
-		c.readers = append(slices.Clip(c.readers), want.Type().PkgPath()+".")
+// repair returns JSON that preserves v if encoding/json is known to change it, and otherwise "".
+func repair(v reflect.Value) string {
+	if v.Kind() == reflect.String && !utf8.ValidString(v.String()) {
+		return rawLiteral(v.String())
 	}
 
-	fields, isOpaque := fieldsOf(want.Type())
+	// RFC 3339 drops the seconds of a zone's offset. Most zones have some before 1900, and so for an
+	// unset time that has been converted to local time.
+	if v.Type() == timeType {
+		at, _ := reflect.TypeAssert[time.Time](v)
+		if _, offset := at.Zone(); offset%60 != 0 {
+			return strconv.Quote(at.UTC().Format(time.RFC3339Nano))
+		}
+	}
+	return ""
+}
+
+func (c comparison) findLossInStruct(want, got reflect.Value) string {
+	t := want.Type()
+	if hasAccessors(t) && !slices.Contains(c.exposed, t.PkgPath()) {
+		c.exposed = append(slices.Clip(c.exposed), t.PkgPath())
+	}
+
+	fields, isOpaque := fieldsOf(t)
 	for _, f := range fields {
-		isReadable := f.IsExported() || isExposed || isOpaque || c.readers.include(f.PkgPath)
-		if f.whySkipped != "" && !isReadable {
+		if f.whySkipped != "" && !isOpaque && !c.isData(t, f) {
 			continue
 		}
 
-		if lost := c.findLoss(f.of(want), f.of(got), path+"."+f.Name); lost != "" {
-			return lost
+		if lost := c.findLoss(f.of(want), f.of(got)); lost != "" && !isInvalid(want) {
+			return within("."+f.Name, lost)
 		}
 	}
 	return ""
 }
 
-func (c comparison) findLossInList(want, got reflect.Value, path string) string {
+// isData reports whether the handler could miss a field of t that JSON skips.
+func (c comparison) isData(t reflect.Type, f field) bool {
+	// An SDK's error wraps its cause, or a more specific form of itself as Stripe's does.
+	if f.Type == errorType && reflect.PointerTo(t).Implements(errorType) && t.PkgPath() != "" {
+		return c.readers.include(t.PkgPath())
+	}
+	return f.IsExported() || hasAccessors(t) || slices.Contains(c.exposed, f.PkgPath) || c.readers.include(f.PkgPath)
+}
+
+// isInvalid reports whether v is a struct like sql.NullInt64 that's null, whatever else it holds.
+func isInvalid(v reflect.Value) bool {
+	_, isNullable := v.Type().FieldByName("Valid")
+	return isNullable && isNull(v)
+}
+
+func (c comparison) findLossInList(want, got reflect.Value) string {
 	if want.Len() != got.Len() {
-		return path
+		return wholeValue
 	}
 
 	for i := range want.Len() {
-		if lost := c.findLoss(want.Index(i), got.Index(i), path+"["+strconv.Itoa(i)+"]"); lost != "" {
-			return lost
+		if lost := c.findLoss(want.Index(i), got.Index(i)); lost != "" {
+			return within("["+strconv.Itoa(i)+"]", lost)
 		}
 	}
 	return ""
 }
 
-func (c comparison) findLossInMap(want, got reflect.Value, path string) string {
+func (c comparison) findLossInMap(want, got reflect.Value) string {
 	if want.Len() == 0 || c.isRepeat(want, got) {
 		return ""
 	}
 
 	if got.Len() < want.Len() {
-		return path + "[*]"
+		return within("[*]", wholeValue)
 	}
 
 	lookUp := got.MapIndex
-	if decodesItself(want.Type().Key()) {
+	if want.Type().Key() != got.Type().Key() {
+		lookUp = func(key reflect.Value) reflect.Value { return got.MapIndex(reflect.ValueOf(fmt.Sprint(key))) }
+	} else if decodesItself(want.Type().Key()) {
 		lookUp = lookUpByJSON(got)
 	}
 
 	for key, value := range want.Seq2() {
 		other := lookUp(key)
 		if !other.IsValid() {
-			return path + "[*]"
+			return within("[*]", wholeValue)
 		}
-		if lost := c.findLoss(addressable(value), addressable(other), path+"[*]"); lost != "" {
-			return lost
+		if lost := c.findLoss(addressable(value), addressable(other)); lost != "" {
+			return within("[*]", lost)
 		}
 	}
 	return ""
@@ -243,13 +287,13 @@ func lookUpByJSON(m reflect.Value) func(key reflect.Value) reflect.Value {
 // findLossInInterface compares the content of an interface with the types that encoding/json has
 // chosen for it. An int may come back as an equal float64, and a time as its text, but a struct or
 // an enum has lost the type that gave it its meaning.
-func (c comparison) findLossInInterface(want, got reflect.Value, path string) string {
+func (c comparison) findLossInInterface(want, got reflect.Value) string {
 	if got.Kind() == reflect.Interface && !got.IsNil() {
-		return c.findLoss(want, addressable(got.Elem()), path)
+		return c.findLoss(want, addressable(got.Elem()))
 	}
 
 	if want.Kind() == reflect.Interface && !want.IsNil() {
-		return c.findLoss(addressable(want.Elem()), got, path)
+		return c.findLoss(addressable(want.Elem()), got)
 	}
 
 	isList := want.Kind() == reflect.Slice || want.Kind() == reflect.Array
@@ -257,20 +301,25 @@ func (c comparison) findLossInInterface(want, got reflect.Value, path string) st
 	case isNull(want):
 		return ""
 	case want.Kind() == reflect.Pointer:
-		return c.findLoss(want.Elem(), got, path)
+		return c.findLoss(want.Elem(), got)
 	case hasStandardForm(want.Type()) && got.Kind() != reflect.Map && got.Kind() != reflect.Slice:
-		return pathUnless(isSameRequest(marshal(want), marshal(got)), path)
+		return lostUnless(isSameValue(marshal(want), marshal(got)))
 	case want.Type() == reflect.TypeFor[json.RawMessage]():
-		return pathUnless(isSameRequest(want.Bytes(), marshal(got)), path)
+		return lostUnless(isSameValue(want.Bytes(), marshal(got)))
 	case isList && got.Kind() == reflect.Slice:
-		return c.findLossInList(want, got, path)
-	case want.Kind() == reflect.Map && got.Kind() == reflect.Map && want.Type().Key() == got.Type().Key():
-		return c.findLossInMap(want, got, path)
+		return c.findLossInList(want, got)
+	case want.Kind() == reflect.Map && got.Kind() == reflect.Map && want.Type().Key().PkgPath() == "":
+		return c.findLossInMap(want, got)
 	case want.Type().PkgPath() == "" && got.Kind() == reflect.Float64:
-		return pathUnless(bytes.Equal(marshal(want), marshal(got)), path)
+		return lostUnless(bytes.Equal(marshal(want), marshal(got)))
 	default:
-		return path
+		return wholeValue
 	}
+}
+
+// isSameValue is like [isSameRequest], which takes only objects and arrays for JSON.
+func isSameValue(a, b []byte) bool {
+	return isSameRequest(fmt.Appendf(nil, "[%s]", a), fmt.Appendf(nil, "[%s]", b))
 }
 
 // hasStandardForm reports whether a handler would expect a value of type t to come back from an
@@ -337,7 +386,7 @@ func isBigNumber(t reflect.Type) bool {
 
 // hasAccessors reports whether a type has methods through which other packages could see its
 // unexported fields.
-func hasAccessors(t reflect.Type) bool {
+var hasAccessors = perType(func(t reflect.Type) bool {
 	pointer := reflect.PointerTo(t)
 
 	methods := pointer.NumMethod()
@@ -347,7 +396,7 @@ func hasAccessors(t reflect.Type) bool {
 		}
 	}
 	return methods > 0
-}
+})
 
 func isNull(v reflect.Value) bool {
 	return string(marshal(v)) == "null"
@@ -365,9 +414,14 @@ func addressable(v reflect.Value) reflect.Value {
 	return clone
 }
 
-func pathUnless(isEqual bool, path string) string {
+func lostUnless(isEqual bool) string {
 	if isEqual {
 		return ""
 	}
-	return path
+	return wholeValue
+}
+
+// within turns a path that starts at a part of a value into one that starts at the value.
+func within(part, path string) string {
+	return wholeValue + part + strings.TrimPrefix(path, wholeValue)
 }

@@ -74,7 +74,7 @@ func (r Readers) verify(text []byte, want reflect.Value) (encoded []byte, reason
 			c.repairs = &repairs
 		}
 
-		if lost := c.findLoss(want, got, "$"); lost != "" {
+		if lost := c.findLoss(want, got); lost != "" {
 			return text, "JSON doesn't preserve " + lost
 		}
 		if len(repairs) == 0 {
@@ -140,6 +140,12 @@ func decode(text []byte, v reflect.Value) (reason string) {
 	_ = fault.Guard(func() error {
 		d := decoder{hasFailed: json.Unmarshal(text, v.Addr().Interface()) != nil}
 
+		// The check parses each level of the JSON again, so spare the usual response that cost.
+		if !d.hasFailed && encodesAs(v, text) {
+			reason = ""
+			return nil
+		}
+
 		reason = d.check(text, v, "$")
 		if reason == "" && d.hasFailed && !d.hasOneof {
 			reason = misfit("$", v.Type())
@@ -152,6 +158,15 @@ func decode(text []byte, v reflect.Value) (reason string) {
 		return nil
 	})
 	return reason
+}
+
+// encodesAs reports whether text is exactly the JSON of v.
+func encodesAs(v reflect.Value, text []byte) (isSame bool) {
+	_ = fault.Guard(func() error {
+		isSame = bytes.Equal(marshal(v), text)
+		return nil
+	})
+	return isSame
 }
 
 // decoder goes over a value that json.Unmarshal has filled. It finds the fields that were renamed,

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
@@ -111,8 +112,8 @@ func (t *Table) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idemp
 
 // tryBegin returns nil if the caller may make the call, and the existing record otherwise.
 func (t *Table) tryBegin(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
-	if len(c.Request) > maxSize {
-		return nil, wrapWriteError("record call attempt", errTooLarge)
+	if err := t.checkStorable(c.Request); err != nil {
+		return nil, wrapWriteError("record call attempt", err)
 	}
 
 	var record *idempotency.CallRecord
@@ -164,8 +165,8 @@ func (t *Table) EndCall(ctx context.Context, c idempotency.CallIntent, answer []
 
 // saveAnswer saves an answer unless the call already has one, and returns the stored answer.
 func (t *Table) saveAnswer(ctx context.Context, c idempotency.CallIntent, answer []byte) ([]byte, error) {
-	if len(answer) > maxSize {
-		return nil, errTooLarge
+	if err := t.checkStorable(answer); err != nil {
+		return nil, err
 	}
 
 	var stored []byte
@@ -174,6 +175,19 @@ func (t *Table) saveAnswer(ctx context.Context, c idempotency.CallIntent, answer
 		return conn.Scan(ctx, t.Statements.answerCall, args, &stored)
 	})
 	return stored, err
+}
+
+// checkStorable returns an error for data that not every driver would reject cleanly.
+func (t *Table) checkStorable(data []byte) error {
+	if len(data) > maxSize {
+		return errTooLarge
+	}
+
+	// bun's pgdriver would silently replace the bytes.
+	if _, isPostgreSQL := t.tables.Dialect.(tables.PostgreSQL); isPostgreSQL && !utf8.Valid(data) {
+		return fault.Permanent(errors.New("the data isn't valid UTF-8"))
+	}
+	return nil
 }
 
 // wrapWriteError wraps the error of a statement that contains a request or an answer. It marks the
@@ -192,8 +206,7 @@ func wrapWriteError(action string, err error) error {
 	case strings.Contains(text, "message larger than max"):
 		err = errTooLarge
 	case sqlstate.IsDataException(err):
-		err = fault.Permanent(fmt.Errorf("the database rejected the data with SQLSTATE %s, "+
-			"which usually means that it isn't valid UTF-8", sqlstate.Of(err)))
+		err = fault.Permanent(fmt.Errorf("the database rejected the data with SQLSTATE %s; check its encoding", sqlstate.Of(err)))
 	case hasStatement:
 		err = errors.New(strings.TrimRight(text, ": "))
 	}

@@ -26,10 +26,10 @@ const (
 )
 
 // Owner returns the names of the service that the outbox belongs to. If it has no owner yet, Owner
-// records candidate, unless that's empty. The transaction fails if another service is doing the
+// records the last names of candidate, if any. The transaction fails if another service is doing the
 // same. Without a usable audit log, Owner returns [ErrNoFailureTable].
 func (w FailureWriter) Owner(ctx context.Context, s Session, candidate []string) ([]string, error) {
-	owner, err := w.readOrInsertOwner(ctx, s, candidate[:min(len(candidate), maxOwnerNames)])
+	owner, err := w.readOrInsertOwner(ctx, s, candidate[max(0, len(candidate)-maxOwnerNames):])
 
 	// Vitess has no specific error code for a table that's missing from its VSchema.
 	isNotInVSchema := err != nil && strings.Contains(err.Error(), "table "+failureTable+" not found")

@@ -3,6 +3,7 @@
 package sdktest
 
 import (
+	"errors"
 	"math/big"
 	"net/http"
 	"time"
@@ -42,6 +43,21 @@ func NewCharge() *Charge {
 	c.JSON.raw = "{}"
 	c.ResultMetadata.values = map[any]any{"request": 1}
 	return c
+}
+
+// Error is like Stripe's, whose client adds a more specific form of the error.
+type Error struct {
+	Code string
+	Err  error `json:"-"`
+}
+
+// NewError returns an error as the client does.
+func NewError(code string) *Error {
+	return &Error{Code: code, Err: errors.New("card error")}
+}
+
+func (e *Error) Error() string {
+	return e.Code
 }
 
 // Order hides a [Receipt] from the check of types.
