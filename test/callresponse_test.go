@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"encoding/xml"
 	"errors"
 	"fmt"
 	"math"
@@ -238,6 +239,10 @@ func TestResponseSurvives(t *testing.T) {
 		survives(t, map[string]any{"fee": json.Number("10.50"), "limit": json.Number("1e3"), "lines": map[int]string{1: "tea"}}))
 
 	survives(t, pgtype.Int8{Int64: 5})
+	survives(t, struct {
+		XMLName xml.Name `json:"-"`
+		Charge  string
+	}{xml.Name{Local: "receipt"}, "ch_1"})
 	survives(t, struct{ N big.Int }{*big.NewInt(7)})
 	survives(t, big.NewFloat(0.1))
 	survives(t, struct {
