@@ -165,7 +165,19 @@ func testHandlersValuesCanBeRead(t *testing.T, d dbtest.Driver) {
 	s := open(t, d)
 	s.start(t, s.broker, func(msg *message.Message) error {
 		oldCtx := msg.Context()
+
+		// A driver starts a goroutine like this for each statement, and it may get to run late.
+		late, watched := make(chan struct{}), make(chan struct{})
+		go func() {
+			<-late
+			<-oldCtx.Done()
+			close(watched)
+		}()
+
 		callback := func(ctx context.Context, _ error) error {
+			close(late)
+			<-watched
+
 			if oldCtx.Err() == nil || context.Cause(oldCtx) == nil {
 				return errors.New("the handler's context should have ended")
 			}

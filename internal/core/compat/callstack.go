@@ -79,6 +79,12 @@ func HasInnerRetry(outermost *runtime.Func) bool {
 	return false
 }
 
+// StartsGoroutine reports whether the first of two callers is the function that its goroutine was
+// started with.
+func StartsGoroutine(callers [2]uintptr) bool {
+	return runtime.FuncForPC(callers[1]).Name() == "runtime.goexit"
+}
+
 // isRetryFrame reports whether a frame belongs to middleware.Retry. It accepts a match on either
 // the file or the function, so that it keeps working if Watermill renames one of them.
 func isRetryFrame(frame runtime.Frame) bool {

@@ -37,8 +37,9 @@ func (c *Context) Done() <-chan struct{} {
 	}
 
 	// Starting new work with the failed run's context loses that work, and database/sql refuses such
-	// a statement without telling the store. Merely calling Err is harmless.
-	if c.Context.Err() != nil {
+	// a statement without telling the store. Merely calling Err is harmless, and so is a goroutine that
+	// a driver has started to watch an earlier statement.
+	if c.Context.Err() != nil && !compat.StartsGoroutine(callers) {
 		c.FailSuccessor()
 	}
 	return c.watchedDone()
