@@ -1,5 +1,5 @@
-// Package locale_test checks that the stores recognise errors by their codes, on a server that speaks German. The server needs the
-// locale de_DE.UTF-8.
+// Package locale_test checks that the stores recognise errors by their codes, on a server that speaks German, and that they cope with
+// a database in another encoding. The server needs the locale de_DE.UTF-8.
 package locale_test
 
 import (
