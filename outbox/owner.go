@@ -171,8 +171,10 @@ func (p *Publisher) checkRouter(ctx context.Context, names []string) error {
 
 	names = slices.Concat(routedPublishers.names[p], o.owner.namesOr(names))
 	for other, otherNames := range routedPublishers.names {
-		isRival := other != p && other.lastStart.Load().ctx.Err() == nil && !shareName(names, otherNames)
-		if isRival && isTableSplit(o, p.broker, other.outbox, other.broker) {
+		isRival := other != p && !shareName(names, otherNames) && isTableSplit(o, p.broker, other.outbox, other.broker)
+
+		// An unrelated publisher's context may belong to another synctest bubble, so check it last.
+		if isRival && other.lastStart.Load().ctx.Err() == nil {
 			err := o.otherOwnerError(otherNames, names)
 			o.owner.refusal.Store(&err)
 			return err
