@@ -235,6 +235,8 @@ func (f *forwarder) isDrained() bool {
 
 // publishAsync calls the broker's publisher in a new goroutine and returns a channel for the
 // result. If the publisher panics or calls runtime.Goexit, the result is an error.
+//
+//nolint:contextcheck // Delays are read from the message.
 func (f *forwarder) publishAsync(ctx context.Context, topic string, msg *message.Message) <-chan error {
 	// A delay that isn't over comes from an instance without WithDelays, and is left to the broker.
 	if f.outbox.hasDelays() && delays.Of(msg).IsOver() {

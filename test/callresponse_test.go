@@ -334,8 +334,8 @@ func TestRetryReadsAnUnusableResponseAgain(t *testing.T) {
 	t.Parallel()
 	inBubble(t, "", func(t *testing.T) {
 		var s *shop
-		s = openShop(t, idempotency.WithObservers(func(context.Context, idempotency.Result) {
-			_, err := s.store.AnswerCall(t.Context(), theCall, []byte("5"))
+		s = openShop(t, idempotency.WithObservers(func(ctx context.Context, _ idempotency.Result) {
+			_, err := s.store.AnswerCall(context.WithoutCancel(ctx), theCall, []byte("5"))
 			require.NoError(t, err)
 		}))
 		_, err := s.store.EndCall(t.Context(), idempotency.CallIntent{CallID: theCall, Request: []byte(`""`)}, []byte(`"five"`))

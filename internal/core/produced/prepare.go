@@ -22,6 +22,8 @@ const topicMetadata = "idempotency_topic"
 // Prepare returns the copies of a handler's messages that should be stored with the claim. It fails
 // if the messages couldn't be stored or published, or if a downstream consumer would mistake one
 // for a duplicate. Messages without a UUID are given one.
+//
+//nolint:contextcheck // Each message has its own context.
 func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.Message) ([]*message.Message, error) {
 	if len(produced) == 0 {
 		return produced, nil
