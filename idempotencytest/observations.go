@@ -10,7 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 	"github.com/watermill-idempotency/idempotency/internal/core/calls"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 // The middleware may keep retrying a failing handler, so a run gives up at either of these limits

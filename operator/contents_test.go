@@ -27,7 +27,6 @@ import (
 func newSecretSite(t *testing.T) *site {
 	t.Helper()
 	s := newSite(t)
-	require.NoError(t, parking.Migrate(t.Context(), s.Store))
 	s.stick(t, "placed/1", "no rate", "payload")
 	s.BlockOutbox(t, "label/1")
 	s.Exec(t, `update idempotency_parked set payload = 'secret'; update idempotency_produced_message set payload = 'secret';

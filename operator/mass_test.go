@@ -11,11 +11,10 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/operator"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 const reload = `http-equiv="refresh"`
@@ -175,7 +174,6 @@ func TestQuestionListsErrors(t *testing.T) {
 func TestOnlyDiscardsLookDangerous(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	require.NoError(t, parking.Migrate(t.Context(), s.Store))
 	s.stick(t, "paid/1", "no card", "")
 
 	for query, class := range map[string]string{

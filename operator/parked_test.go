@@ -125,7 +125,6 @@ func TestUnservedEventsNeedAPerson(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.Exec(t, `delete from idempotency_produced_message; delete from idempotency_call`)
-	require.NoError(t, parking.Migrate(t.Context(), s.Store))
 	table := s.table()
 	require.NoError(t, table.Maintain(t.Context(), "ship"))
 	for i := range 2 {

@@ -19,7 +19,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/operator"
-	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -28,7 +27,6 @@ func newQuietSite(t *testing.T) *site {
 	t.Helper()
 	s := newSite(t)
 	s.Exec(t, `delete from idempotency_produced_message; delete from idempotency_call`)
-	require.NoError(t, parking.Migrate(t.Context(), s.Store))
 	require.NoError(t, s.table().Maintain(t.Context(), "billing"))
 	return s
 }

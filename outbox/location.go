@@ -9,9 +9,9 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
-	"github.com/watermill-idempotency/idempotency/internal/core/logs"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/logs"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 

@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
 )
 
 // deliverKeys delivers an event whose handler makes a call for each key, with the key in its request.

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
 )
 
 // errNotWithdrawn says that the handler has committed its claim, and the store can't delete it yet.

@@ -12,7 +12,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/metrics"
 	"github.com/watermill-idempotency/idempotency/outbox"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // scrapedHandlers is the number of handlers that share the claims equally.
@@ -95,7 +94,6 @@ func agedPostgreSQL(b *testing.B, claims int) agedStore {
 	b.Helper()
 
 	db := setup(b, 0, 0)
-	require.NoError(b, parking.Migrate(b.Context(), db.store))
 
 	sqlDB := stdlib.OpenDBFromPool(db.pool)
 	require.NoError(b, outbox.Migrate(b.Context(), sqlDB, outbox.WithSchema(db.schema)))
@@ -125,7 +123,6 @@ func agedMariaDB(b *testing.B, claims int) agedStore {
 
 	const noTables = "do 0"
 	db, store := setupMySQL(b, 1, 0, noTables)
-	require.NoError(b, parking.Migrate(b.Context(), store))
 	require.NoError(b, outbox.Migrate(b.Context(), db))
 	db.SetMaxOpenConns(1)
 

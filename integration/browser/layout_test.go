@@ -10,7 +10,6 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/operatortest"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // An iPhone that is 390 pixels wide shows 664 pixels of a page between Safari's toolbars.
@@ -90,7 +89,6 @@ func newSiteWithDistractions(t *testing.T) *operatortest.Site {
 		insert into idempotency_claim values ('label', 'yesterday', now() - interval '27 hours', 'orders');
 		insert into idempotency_claim select 'label', at, at, 'orders'
 		from generate_series(now() - interval '5 hours', now() - interval '3 hours', '20 seconds') at`)
-	require.NoError(t, parking.Migrate(t.Context(), site.Store))
 	park(t, site, "timeout", parked.Retrying)
 	return site
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/operatortest"
 	"github.com/watermill-idempotency/idempotency/operator"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // stopClock gives the page a clock that only [browser.age] moves, and counts its requests.
@@ -124,7 +123,6 @@ func TestRefreshInBrowser(t *testing.T) {
 func TestAwaitedRetryLetsAPersonType(t *testing.T) {
 	t.Parallel()
 	s, b := operatortest.NewSite(t), startBrowser(t)
-	require.NoError(t, parking.Migrate(t.Context(), s.Store))
 	event := parked.Event{Name: "ship", SubscriberID: "ship", EventID: "placed/1", Message: message.NewMessage("1", nil)}
 	require.NoError(t, parked.Store(s.Store).ParkingTable().Park(t.Context(), event, parked.Failure{State: parked.Stuck}, parked.Limits{}))
 	// The subscriber seems to run, but never takes the event.

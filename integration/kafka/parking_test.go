@@ -34,7 +34,6 @@ func TestParkingHoldsAnEventWhoseRecordItCannotRead(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s, log := shoptest.Setup(t, watermills), &logtest.Log{}
-			require.NoError(t, parking.Migrate(t.Context(), s.Store))
 			table, err := parking.TableOf(s.Store)
 			require.NoError(t, err)
 			subscriber, err := message.MessageTransformSubscriberDecorator(func(msg *message.Message) {

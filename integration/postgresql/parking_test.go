@@ -26,7 +26,6 @@ func TestParkingTakesNoRoundTrip(t *testing.T) {
 	config.ConnConfig.DialFunc = wire.Config(t, 1).ConnConfig.DialFunc
 	pool := pgtest.Open(t, config)
 	store := shoptest.NewPostgresStore(t, pool)
-	require.NoError(t, parking.Migrate(t.Context(), store))
 	lot, err := parking.New(t.Context(), store, parking.WithKey(func(msg *message.Message) string { return msg.UUID }),
 		parking.WithBackoff(time.Hour, time.Hour), parking.WithLogger(watermill.NopLogger{}))
 	require.NoError(t, err)

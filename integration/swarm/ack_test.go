@@ -8,7 +8,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 // This file follows each ack. The rule that no event is lost is not enough, because a copy or a redelivery often hides a wrong ack.

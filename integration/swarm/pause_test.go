@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
 )
 
 // This file follows the pauses of handlers. The other rules show that a pause loses, doubles and reorders nothing.

@@ -14,7 +14,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 // If a crowd of events asks for the few connections at once, most of them wait for longer than the timeout.

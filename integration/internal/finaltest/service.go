@@ -58,7 +58,6 @@ func open(t *testing.T, d dbtest.Driver) *service {
 	var err error
 	s.outbox, err = outbox.OpenPublisher(t.Context(), s.db.Pool, s.broker, outbox.WithLogger(s.log.Logger()))
 	require.NoError(t, err)
-	require.NoError(t, parking.Migrate(t.Context(), s.store))
 	return s
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/forwardtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -23,7 +24,7 @@ func testBelongsToOneService(t *testing.T, d dbtest.Driver) {
 	errs := make([]error, len(boxes))
 	for i, box := range boxes {
 		go func() {
-			errs[i] = box.Forward(t.Context(), brokers[i], nil)
+			errs[i] = forwardtest.Run(t.Context(), box, brokers[i], nil)
 			stopped <- i
 		}()
 	}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -75,7 +75,7 @@ func (y yard) keepsRefusalWithAnotherID() {
 // In each of these cases, a handler commits while the action of a person waits, so the action must not report success.
 func testActionsWaitForTheRightClaim(t *testing.T, d dbtest.Driver) {
 	b := sqltest.Open(t, dbtest.OpenDB(t, d.SQLName, pgtest.URL(t), 6), d.Dialect, pgtest.Schema(t))
-	migratedYard(t, b.Store)
+	newYard(t, b.Store, "shipping")
 	correct := func(y yard, e *parked.Leased) bool { return y.correct(e) == nil }
 	discard := func(y yard, e *parked.Leased) bool {
 		n, _ := y.operator.Discard(y.ctx, e.ID)

@@ -67,7 +67,6 @@ func inTx(ctx context.Context, db *sql.DB, statements ...string) error {
 func CountTrips(t *testing.T, store idempotency.Store, ways Ways, count func(func()) int) Trips {
 	t.Helper()
 	logger := watermill.NopLogger{}
-	require.NoError(t, parking.Migrate(t.Context(), store))
 	lot, err := parking.New(t.Context(), store, parking.WithLogger(logger), parking.WithKey(func(msg *message.Message) string { return msg.UUID }))
 	require.NoError(t, err)
 	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(logger))

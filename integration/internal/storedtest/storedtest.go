@@ -137,7 +137,6 @@ func testReturned(t *testing.T, store idempotency.Store) {
 // The first event is stuck and has the others behind it. A person exports them all, corrects two, and retries the first.
 func testParked(t *testing.T, d dbtest.Driver) {
 	store, want := storeOf(t, d, d.Open(t)), draw()
-	require.NoError(t, parking.Migrate(t.Context(), store))
 	broker, router := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, nil), message.NewDefaultRouter(nil)
 	newMiddleware(t, store).Install(router)
 	handled, isFixed := make(chan *message.Message, len(want)), false

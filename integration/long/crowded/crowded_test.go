@@ -20,7 +20,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/metrics"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/outbox"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // TestLargeTables logs the times. The tables have no statistics yet, as after a sudden incident.
@@ -69,7 +68,6 @@ func TestLargeTables(t *testing.T) {
 // One subscriber went quiet half an hour ago.
 func fill(t *testing.T, s dbtest.Subject) {
 	t.Helper()
-	require.NoError(t, parking.Migrate(t.Context(), s.Store))
 	s.Exec(t, "create table n (i integer primary key)")
 	s.Exec(t, "insert into n with recursive r (i) as (select 0 union all select i + 1 from r where i < 999) select i from r")
 	const million = " from (select a.i * 1000 + b.i as i from n a cross join n b) numbers"

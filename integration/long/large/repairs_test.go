@@ -19,7 +19,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/operator"
-	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -41,7 +40,6 @@ func TestLargeRepairs(t *testing.T) { //nolint:paralleltest // It measures.
 			if s.Is("SQLite") {
 				s.Exec(t, "pragma journal_mode = wal")
 			}
-			require.NoError(t, parking.Migrate(t.Context(), s.Store))
 			s.Exec(t, fmt.Sprintf(`insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at)
 				with recursive n (i) as (select 0 union all select i + 1 from n where i < 999)
 				select 'label', %s, 'orders', %s from (select a.i * 1000 + b.i as i from n a cross join n b) numbers`, tt.id, tt.at))

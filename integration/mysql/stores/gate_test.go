@@ -11,7 +11,6 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
-	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -21,7 +20,6 @@ func TestMySQLGateSharesTheClaimsRoundTrip(t *testing.T) {
 	b := w.open(t, "multiStatements=true", 1)
 	store, err := sqlstore.New(t.Context(), b.Pool, b.Dialect, sqlstore.WithIsolation(sql.LevelReadCommitted))
 	require.NoError(t, err)
-	require.NoError(t, parking.Migrate(t.Context(), store))
 	b.Exec(t, "set sql_select_limit = 0, wait_timeout = 28800")
 	gate := &parked.Gate{Table: parked.Store(store).ParkingTable(), Name: "shipping", Key: "order"}
 	ctx := parked.WithGate(t.Context(), gate)

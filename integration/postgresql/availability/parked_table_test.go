@@ -29,7 +29,6 @@ func TestParkedTableWaitsForStandby(t *testing.T) {
 	config := primary.Config(t)
 	config.RuntimeParams["synchronous_commit"] = "local"
 	table := availabilitytest.NewSQLStore(t, stdlib.OpenDB(*config)).(parked.Store).ParkingTable()
-	require.NoError(t, table.Migrate(t.Context()))
 	require.NoError(t, standby.Kill())
 
 	// One call stores the event. The other finds a copy that only the primary has.
@@ -75,7 +74,6 @@ func TestParkedTableBehindPgBouncer(t *testing.T) { //nolint:tparallel // the su
 func useParkedTable(t *testing.T, store idempotency.Store) {
 	t.Helper()
 	ctx, table := t.Context(), store.(parked.Store).ParkingTable()
-	require.NoError(t, table.Migrate(ctx))
 	require.NoError(t, table.Check(ctx))
 	require.NoError(t, table.Maintain(ctx, "ship"))
 	for _, id := range []string{"first", t.Name()} {

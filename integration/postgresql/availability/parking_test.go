@@ -21,7 +21,6 @@ import (
 func useParking(t *testing.T, store idempotency.Store) {
 	t.Helper()
 	ctx, quiet, errPaper := t.Context(), watermill.NopLogger{}, errors.New("out of paper")
-	require.NoError(t, parking.Migrate(ctx, store))
 	lot, err := parking.New(ctx, store, parking.WithBackoff(50*time.Millisecond, time.Second), parking.WithLogger(quiet))
 	require.NoError(t, err)
 	table, err := parking.TableOf(store)

@@ -14,7 +14,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/availabilitytest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // TestPrivileges runs a service whose role has the privileges in the guide and no others.
@@ -29,7 +28,6 @@ func TestPrivileges(t *testing.T) {
 			t.Parallel()
 			config := pgtest.Config(t, 1).ConnConfig
 			config.Database = pgtest.Database(t, "")
-			require.NoError(t, parking.Migrate(t.Context(), newStore(t, config.Copy())))
 			db := stdlib.OpenDB(*config)
 			require.NoError(t, outbox.Migrate(t.Context(), db))
 			require.NoError(t, db.Close())
@@ -72,7 +70,7 @@ func TestRotatingLoginRoles(t *testing.T) {
 				return newStore(t, config)
 			}
 
-			require.NoError(t, parking.Migrate(t.Context(), logIn(group+"_old")))
+			logIn(group + "_old")
 			use(t, logIn(group+"_new"), name)
 		})
 	}

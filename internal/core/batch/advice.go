@@ -3,7 +3,7 @@ package batch
 import (
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
 )
 
 // These fixes complete the advisor's log lines.

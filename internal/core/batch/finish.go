@@ -3,7 +3,7 @@ package batch
 import (
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
 )
 
 // finish ends a round whose members all have a committed claim. One event's AfterCommit callback

@@ -6,8 +6,8 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 // Probe lets a test control which messages share a batch, which otherwise depends on timing. A

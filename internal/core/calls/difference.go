@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/canonical"
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
 // erasedRequest is what remains of a request once its personal data has been erased with the

@@ -6,7 +6,7 @@ import (
 	"reflect"
 	"strings"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
 // watermill-sql's subscriber puts its own transaction in each message's context for the handler to

@@ -1,8 +1,8 @@
 package delivery
 
 import (
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
 // attemptWithCall makes an attempt, followed by the external call that the handler requested

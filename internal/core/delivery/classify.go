@@ -4,12 +4,12 @@ import (
 	"errors"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/retry"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 // classifyFailure works out whether the event or the database caused a transaction to fail.

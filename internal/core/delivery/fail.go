@@ -5,10 +5,10 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/core/logs"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
+	"github.com/watermill-idempotency/idempotency/internal/logs"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 // fail ends the delivery with an error, which it returns for the outer middleware. A dead-letter

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/canonical"
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
 // These are the supported Debezium connectors, as named in a change event's source.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
 // afterCommitCallback is skipped if the handler rolls back a savepoint that it was registered in.

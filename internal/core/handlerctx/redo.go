@@ -3,7 +3,7 @@ package handlerctx
 import (
 	"fmt"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
 // failedWork is a write or message that failed without keeping the event from committing.

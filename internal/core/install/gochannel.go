@@ -9,7 +9,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/produced"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 // goChannelGuard wraps the publisher of a protected handler that returns messages to a GoChannel.

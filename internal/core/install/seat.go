@@ -6,8 +6,8 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 // seat is one handler's place for our middleware, inside all of the router's other middleware.

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
 )
 
 // purgeSchedule tracks when a subscriber's next purge is due, and when its broker was last known to

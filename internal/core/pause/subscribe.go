@@ -7,8 +7,8 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 // Subscribe is like sub.Subscribe, but delivers no messages while the [Switch] in ctx, if any, is

@@ -3,7 +3,7 @@ package retry
 import (
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
 // Failure describes a failed attempt.

@@ -3,8 +3,8 @@ package retry
 import (
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
 )
 
 // History is what a delivery remembers about its failed attempts. The zero value is ready to use.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/retry"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
 // Each row has the action after a first failure, and after the same failure 16 minutes later.

@@ -3,7 +3,7 @@ package retry
 import (
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
 // Step is the policy's decision about what follows a failed attempt.

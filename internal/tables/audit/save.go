@@ -28,9 +28,9 @@ func (t *Table) SaveFinalFailure(ctx context.Context, subscriberID, eventID, err
 	subject := Subject{SubscriberID: subscriberID, EventID: eventID, Position: errorText}
 
 	if t.claimTime == "" {
-		return ignoreInaccessibleTable(t.Save(ctx, author, subject))
+		return ignoreDenied(t.Save(ctx, author, subject))
 	}
-	return ignoreInaccessibleTable(t.saveAfterClaim(ctx, author, subject))
+	return ignoreDenied(t.saveAfterClaim(ctx, author, subject))
 }
 
 // saveAfterClaim is like [Table.Save], but never dates the change before its event's claim, which

@@ -62,7 +62,7 @@ type queryer interface {
 }
 
 func backendFor(dialect tables.Dialect, log *slog.Logger) backend {
-	return tables.Choose[backend](dialect, postgreSQL{log: log}, mySQL{}, sqlite{})
+	return tables.Choose[backend](dialect, postgreSQL{log: log}, mySQL{log: log}, sqlite{log: log})
 }
 
 func generatorFor(dialect tables.Dialect) generator {

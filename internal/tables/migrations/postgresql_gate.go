@@ -4,6 +4,8 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
+	"log/slog"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -13,10 +15,9 @@ import (
 // behind a parked one. Tools that only understand tables leave it out when they copy a schema.
 const gateFunction = "idempotency_parked_gate"
 
-// restoreGateFunction recreates [gateFunction] if it's missing. A failure is only logged, because a
-// service that doesn't use parking works without the function. Only an outage is returned.
-func restoreGateFunction(ctx context.Context, t *tables.Tables, db *sql.DB) error {
-	function := t.Schema + gateFunction
+// restoreGateFunction recreates [gateFunction] if it's missing.
+func restoreGateFunction(ctx context.Context, db *sql.DB, log *slog.Logger, schemaPrefix string) error {
+	function := schemaPrefix + gateFunction
 
 	// A refusal can be ignored because package parking checks for the function again at startup.
 	var isMissing bool
@@ -30,34 +31,26 @@ func restoreGateFunction(ctx context.Context, t *tables.Tables, db *sql.DB) erro
 		return nil
 	}
 
-	log := t.Log(ctx).With("function", function)
-	err = tables.TryOptional(ctx, db, func() error {
-		return createGateFunction(ctx, t, db)
-	})
-	if errors.Is(err, tables.ErrUnavailable) {
-		return err
-	}
+	err = Parking.change(ctx, log, func() error { return createGateFunction(ctx, db, schemaPrefix) })
 	if err != nil {
-		log.WarnContext(ctx,
-			"idempotency: the SQL function that parking needs is missing and couldn't be recreated; "+
-				"if you use parking, run idempotency migrate as the role that owns the tables",
-			"err", err)
-		return nil
+		return fmt.Errorf("the SQL function %s is missing: %w", function, err)
 	}
+
 	log.WarnContext(ctx, "idempotency: recreated the SQL function that parking needs, which was missing; "+
-		"make sure your migration tool doesn't drop it (see docs/guides/orms.md#migrations-with-atlas-or-bun)")
+		"make sure your migration tool doesn't drop it (see docs/guides/orms.md#migrations-with-atlas-or-bun)",
+		"function", function)
 	return nil
 }
 
 // createGateFunction splits the parking steps at blank lines, and reruns only the paragraphs that
 // mention the function. Rerunning the others would lock the tables and repeat their grants.
-func createGateFunction(ctx context.Context, t *tables.Tables, db *sql.DB) error {
-	steps, err := Parking.Steps(t.Dialect, t.Schema)
+func createGateFunction(ctx context.Context, db *sql.DB, schemaPrefix string) error {
+	steps, err := Parking.Steps(tables.PostgreSQL{}, schemaPrefix)
 	if err != nil {
 		return err
 	}
 
-	tx, err := beginWithMigrationLock(ctx, db, t.Schema)
+	tx, err := beginWithMigrationLock(ctx, db, schemaPrefix)
 	if err != nil {
 		return err
 	}

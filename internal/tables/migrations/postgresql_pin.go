@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/logs"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 const (

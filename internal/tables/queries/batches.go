@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/background"
+	"github.com/watermill-idempotency/idempotency/internal/background"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 

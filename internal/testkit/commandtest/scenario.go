@@ -87,7 +87,6 @@ func (c Command) checkParked(t *testing.T, db *sql.DB, dialect sqlstore.Dialect)
 	store, err := sqlstore.New(t.Context(), db, dialect, sqlstore.ForOperators())
 	require.NoError(t, err)
 	table := parked.Store(store).ParkingTable()
-	require.NoError(t, table.Migrate(t.Context()))
 	event := parked.Event{Name: "ship", SubscriberID: "ship", EventID: "placed/1", Message: message.NewMessage("", []byte("Bergen"))}
 	require.NoError(t, table.Park(t.Context(), event, parked.Failure{State: parked.Stuck, Error: "no rate"}, parked.Limits{}))
 

@@ -34,7 +34,6 @@ type Shop struct {
 func NewShop(t *testing.T, site *Site, options ...idempotency.Option) *Shop {
 	t.Helper()
 	s := &Shop{site: site, broker: gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, nil)}
-	require.NoError(t, parking.Migrate(t.Context(), s.site.Store))
 	lot, err := parking.New(t.Context(), s.site.Store, parking.WithLogger(watermill.NopLogger{}), parking.WithBackoff(100*time.Millisecond, time.Second),
 		parking.WithKey(func(msg *message.Message) string { return msg.Metadata.Get("order") }))
 	require.NoError(t, err)

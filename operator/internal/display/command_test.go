@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/cmdline"
+	"github.com/watermill-idempotency/idempotency/internal/cmdline"
 )
 
 func TestShellPassesCommandArgumentsUnchanged(t *testing.T) {
