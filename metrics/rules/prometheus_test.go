@@ -1,4 +1,4 @@
-package main
+package rules
 
 import (
 	"bufio"
@@ -37,26 +37,6 @@ import (
 )
 
 const retention = 30 * 24 * time.Hour
-
-func TestFilesAreGenerated(t *testing.T) {
-	t.Parallel()
-	for name, want := range generate("..") {
-		got, err := os.ReadFile(name)
-		require.NoError(t, err)
-		require.Equal(t, want, string(got), "%s is old; run: cd metrics && go generate", name)
-	}
-}
-
-func TestEveryAlertHasARunbook(t *testing.T) {
-	t.Parallel()
-	text := renderRunbook()
-	for _, p := range panels {
-		if p.alert != nil {
-			require.Contains(t, text, "\n## "+p.alert.name+"\n", "add a section to alerts.md.tmpl")
-		}
-	}
-	require.NotContains(t, text, "{Idempotency", "alerts.md.tmpl has a section for an unknown alert, or two for the same one")
-}
 
 // TestPrometheus asks a real Prometheus that scrapes a service on a bad day.
 func TestPrometheus(t *testing.T) {
@@ -121,8 +101,8 @@ func TestPrometheus(t *testing.T) {
 	p.await(t, `time() - idempotency_oldest_waiting_timestamp_seconds{subscriber="shipping"} > 1`)
 	p.await(t, `idempotency_store_up == 0`)
 	p.await(t, `ALERTS{alertname="IdempotencyDatabaseDown"}`)
-	for _, panel := range panels {
-		p.await(t, `last_over_time((`+panel.query+`)[30m:1s])`)
+	for _, query := range dashboardQueries(t) {
+		p.await(t, `last_over_time((`+query+`)[30m:1s])`)
 	}
 
 	network.Up()
