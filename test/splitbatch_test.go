@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/install"
 )
 
 func TestSplitBatch(t *testing.T) {
@@ -116,7 +117,7 @@ type pooledStore struct {
 	batches idempotency.BatchStore
 }
 
-func (pooledStore) MaxTransactions() int { return 4 }
+func (pooledStore) Traits() install.StoreTraits { return install.StoreTraits{MaxTransactions: 4} }
 
 func (s pooledStore) ClaimBatch(ctx context.Context, claims []idempotency.Claim) (idempotency.Tx, []*idempotency.Record, error) {
 	return s.batches.ClaimBatch(ctx, claims)

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/examples/shipping"
-	"github.com/watermill-idempotency/idempotency/internal/core/settings"
+	"github.com/watermill-idempotency/idempotency/internal/core/advice"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -61,6 +61,6 @@ func requireSound(t *testing.T, subscriber message.Subscriber, topic string) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var log logtest.Log
-	settings.Check(ctx, settings.Handler{SubscriberID: "example", Logger: log.Logger()}, subscriber, topic)
+	advice.CheckSubscriber(ctx, advice.Handler{SubscriberID: "example", Logger: log.Logger()}, subscriber, topic)
 	require.Empty(t, log.All())
 }

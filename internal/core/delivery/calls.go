@@ -9,6 +9,10 @@ import (
 // through Call.Once, if any. Calls are made between attempts so that they never hold a transaction
 // open. The next attempt runs the handler again with the saved result.
 func (d *delivery) attemptWithCall() attemptResult {
+	// Count the attempt as running, so that an operator can tell when a pause has taken effect.
+	d.arrival.Pause.BeginAttempt()
+	defer d.arrival.Pause.EndAttempt()
+
 	var result attemptResult
 
 	// If a call is left over from the previous attempt, its result has to be saved before the
@@ -21,9 +25,8 @@ func (d *delivery) attemptWithCall() attemptResult {
 	}
 
 	if d.calls.HasPending() {
-		d.watch.Measure(d.Ctx, progress.PhaseCall, nil, func() {
-			result.kind, result.err = d.calls.MakePending(d.Ctx)
-		})
+		defer d.watch.Begin(d.Ctx, progress.PhaseCall, nil).End()
+		result.kind, result.err = d.calls.MakePending(d.Ctx)
 	}
 
 	return result

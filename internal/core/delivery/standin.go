@@ -8,6 +8,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/fault"
 	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
@@ -36,10 +37,10 @@ func (d *delivery) resetStandIn() *message.Message {
 }
 
 // callHandler calls the handler with the stand-in.
-func (d *delivery) callHandler() ([]*message.Message, error) {
+func (d *delivery) callHandler(handlerCtx *handlerctx.Context) ([]*message.Message, error) {
 	mark := compat.PoisonMarkOf(d.standIn)
 
-	messages, err := d.next(d.standIn)
+	messages, err := d.runner.Guard.Run(handlerCtx, d.next)
 	if err == nil && mark.IsRenewedIn(d.standIn) {
 		// The dead letter may be in the outbox, where it's about to roll back, so we can't ack.
 		return nil, fmt.Errorf("%w, where middleware.PoisonQueue would commit the writes of a failed run; "+

@@ -63,18 +63,22 @@ func (s *Switch) IsPaused() bool {
 	return s != nil && s.phase.Load().state != stateActive
 }
 
-// Run calls attempt, and counts it as running until it returns. s may be nil.
-func (s *Switch) Run(attempt func()) {
+// BeginAttempt counts an attempt as running, until [Switch.EndAttempt] is called. s may be nil.
+func (s *Switch) BeginAttempt() {
 	if s != nil {
 		s.running.Add(1)
-		defer s.running.Add(-1)
 	}
-	attempt()
+}
+
+// EndAttempt undoes [Switch.BeginAttempt]. s may be nil.
+func (s *Switch) EndAttempt() {
+	if s != nil {
+		s.running.Add(-1)
+	}
 }
 
 // AwaitResume waits until the handler is resumed, and returns false if ctx or the subscription ends
-// first. It must be called from within [Switch.Run]. The attempt doesn't count as running while it
-// waits.
+// first. It must be called during an attempt, which doesn't count as running while it waits.
 func (s *Switch) AwaitResume(ctx context.Context) bool {
 	s.running.Add(-1)
 	defer s.running.Add(1)

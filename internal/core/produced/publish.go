@@ -79,11 +79,14 @@ func (t *Tracker) sendWithRetries(from Source, send func() error) (err error) {
 		from.Watch.ReportPublishEnded(err)
 	}()
 
+	timedSend := func() error {
+		defer from.Watch.Begin(from.Arrival.Ctx, fault.ReasonPublisher, nil).End()
+		return fault.Usable(send())
+	}
+
 	began := time.Now()
 	for attempt := 1; ; attempt++ {
-		from.Watch.Measure(from.Arrival.Ctx, fault.ReasonPublisher, nil, func() {
-			err = fault.Usable(send())
-		})
+		err = timedSend()
 		if err == nil {
 			return nil
 		}

@@ -21,7 +21,7 @@ const (
 var libraries = []string{
 	"/idempotency/idempotencytest.",
 	"/idempotency/internal/core/handlerctx.",
-	"/idempotency/internal/core/warnings.",
+	"/idempotency/internal/core/advice.",
 	"/idempotency/internal/database/handlertx.",
 	"/idempotency/internal/database/unjoined.",
 	"/idempotency/outbox.",

@@ -1,4 +1,4 @@
-package warnings
+package advice
 
 import (
 	"errors"
@@ -27,7 +27,7 @@ func (l *Listener) checkFailureStreak(handler *handlerState, result event.Result
 		const line = "idempotency: many events fail in a row; " +
 			"have the handler return idempotency.Unavailable(err) if a service it depends on is down, " +
 			"or idempotency.Permanent(err) if no retry can help"
-		l.Logger.Error(line, result.Err, watermill.LogFields{"handler": result.Handler, "subscriber": result.SubscriberID})
+		l.logger.Error(line, result.Err, watermill.LogFields{"handler": result.Handler, "subscriber": result.SubscriberID})
 	}
 }
 
@@ -53,7 +53,7 @@ func (l *Listener) checkDuplicateStreak(result event.Result) {
 		const line = "idempotency: skipping many duplicates in a row, which is normal during a replay; " +
 			"if you're rebuilding tables from scratch, delete the handler's claims with Purge " +
 			"and restart the rebuild (see docs/guides/rebuild.md#rebuild-in-place)"
-		l.Logger.Info(line, watermill.LogFields{"subscriber": result.SubscriberID, "duplicates": limits.ManyDuplicates})
+		l.logger.Info(line, watermill.LogFields{"subscriber": result.SubscriberID, "duplicates": limits.ManyDuplicates})
 	}
 }
 

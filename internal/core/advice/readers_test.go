@@ -1,4 +1,4 @@
-package settings
+package advice
 
 import (
 	"context"

@@ -1,6 +1,4 @@
-// Package settings warns at startup about subscriber settings that can make a protected handler
-// lose events.
-package settings
+package advice
 
 import (
 	"context"
@@ -26,18 +24,18 @@ func (h Handler) isProtected() bool {
 	return h.SubscriberID != ""
 }
 
-// handlerKey finds the [Handler] in a subscription's context. [Check] sets it, and [resolveHandler]
-// reads it when a nested wrapper calls Check again. It can't be an argument, because it has to pass
-// through Watermill's Subscriber interface.
+// handlerKey finds the [Handler] in a subscription's context. [CheckSubscriber] sets it, and
+// [resolveHandler] reads it when a nested wrapper checks again. It can't be an argument, because it
+// has to pass through Watermill's Subscriber interface.
 type handlerKey struct{}
 
-// Check logs any of sub's settings that can lose events, and returns the context to pass to
-// sub.Subscribe. The handler counts as subscribed until ctx is canceled.
+// CheckSubscriber logs any of sub's settings that can lose events, and returns the context to pass
+// to sub.Subscribe. The handler counts as subscribed until ctx is canceled.
 //
-// The subscriber wrappers in packages install and parking each call Check, so the calls may be
-// nested. Nothing is logged twice, because a wrapper's [compat.Boundary] hides the settings from
-// all but the innermost call.
-func Check(ctx context.Context, handler Handler, sub message.Subscriber, topic string) context.Context {
+// The subscriber wrappers in packages install and parking each call it, so the calls may be nested.
+// Nothing is logged twice, because a wrapper's [compat.Boundary] hides the settings from all but
+// the innermost call.
+func CheckSubscriber(ctx context.Context, handler Handler, sub message.Subscriber, topic string) context.Context {
 	handler = resolveHandler(ctx, handler)
 	found := compat.SettingsOf(sub, topic)
 	r := &reader{
@@ -67,9 +65,9 @@ func Check(ctx context.Context, handler Handler, sub message.Subscriber, topic s
 	return context.WithValue(ctx, handlerKey{}, handler)
 }
 
-// resolveHandler chooses between the caller's description of the handler and one from an outer call
-// to Check. The outer one wins unless only the caller protects the handler, because the innermost
-// call may come from a middleware that leaves the handler out.
+// resolveHandler chooses between the caller's description of the handler and one from an outer
+// check. The outer one wins unless only the caller protects the handler, because the innermost call
+// may come from a middleware that leaves the handler out.
 func resolveHandler(ctx context.Context, own Handler) Handler {
 	outer, ok := ctx.Value(handlerKey{}).(Handler)
 	if !ok {

@@ -1,4 +1,4 @@
-package settings
+package advice
 
 import (
 	"context"
@@ -82,7 +82,7 @@ func logCompetition(newer, older *reader) {
 
 func (r *reader) logCompetitor(other *reader) {
 	// The router wraps each handler's subscriber separately, so only package parking can pass us
-	// the same subscriber twice. That case keeps the label that it has in released versions.
+	// the same subscriber twice. That's a more precise diagnosis, so it has its own label.
 	label := logs.CompetingHandlers
 	sharesSubscriber := r.topic == other.topic && reflect.ValueOf(r.sub).Comparable() && r.sub == other.sub
 	if sharesSubscriber {

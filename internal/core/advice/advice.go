@@ -1,6 +1,7 @@
-// Package warnings logs likely mistakes in a user's program. None of its exported methods returns
-// anything, so a warning can't change what happens to a message.
-package warnings
+// Package advice logs what a user should know about their program: likely mistakes, subscriber
+// settings that can lose events, and the events that may be crashing the process. A [Listener]'s
+// methods return nothing, so it can't change what happens to a message.
+package advice
 
 import (
 	"context"
@@ -18,10 +19,11 @@ import (
 // results. Most of its state is there to keep a warning from being repeated for every message. It
 // is safe for concurrent use.
 type Listener struct {
-	Logger watermill.LoggerAdapter
+	logger         watermill.LoggerAdapter
+	isUnprotected  func(handler string) bool
+	logsEveryEvent bool
 
-	// IsUnprotected reports whether a handler deliberately writes outside its transaction.
-	IsUnprotected func(handler string) bool
+	suspects suspects
 
 	// isAnyTxUsed reports whether any handler has used its transaction yet.
 	isAnyTxUsed atomic.Bool
@@ -60,9 +62,22 @@ type handlerState struct {
 	writes   writeState
 }
 
+// NewListener returns a Listener for a process that has just started. isUnprotected reports whether
+// a handler deliberately writes outside its transaction. If logsEveryEvent is true, every run of a
+// handler is logged, whether or not its event is a suspect.
+func NewListener(logger watermill.LoggerAdapter, isUnprotected func(handler string) bool, logsEveryEvent bool) *Listener {
+	return &Listener{
+		logger:         logger,
+		isUnprotected:  isUnprotected,
+		logsEveryEvent: logsEveryEvent,
+		suspects:       suspects{started: map[subscription]bool{}, retries: map[event.Key]retryState{}},
+	}
+}
+
 // Listen is an [event.Listener] that checks for the mistakes that show up in the results of
 // attempts.
 func (l *Listener) Listen(_ context.Context, result event.Result) {
+	l.suspects.forgetRetry(result)
 	l.checkSlowDuplicate(result)
 	if result.SubscriberID == "" {
 		return
@@ -77,7 +92,7 @@ func (l *Listener) Listen(_ context.Context, result event.Result) {
 // InstalledTwice warns that a message has passed through the middleware twice.
 func (l *Listener) InstalledTwice(outer *handlerctx.Context) {
 	l.installedTwiceOnce.Do(func() {
-		l.Logger.Info("idempotency: middleware installed twice on this handler; only the outer one takes effect",
+		l.logger.Info("idempotency: middleware installed twice on this handler; only the outer one takes effect",
 			outer.Fields())
 	})
 }
@@ -93,7 +108,7 @@ func (l *Listener) TxTaken(c *handlerctx.Context) {
 		if handlerctx.HasInnerRetry() {
 			const line = "idempotency: middleware.Retry runs inside the transaction " +
 				"and may commit the writes of a failed run; remove middleware.Retry and use WithRetries instead"
-			l.Logger.Error(logs.RecordMistake(logs.InnerRetry, line), nil, c.Fields())
+			l.logger.Error(logs.RecordMistake(logs.InnerRetry, line), nil, c.Fields())
 		}
 	})
 }

@@ -1,4 +1,4 @@
-package stacks_test
+package inbound_test
 
 import (
 	"runtime/debug"
@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/stacks"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 )
 
 // A later compiler might remove the frames, because nothing touches them.
@@ -16,9 +16,9 @@ func TestAGrownStackIsNotCopiedAgain(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
 
 	require.True(t, moves(func() {}, 5), "a stack that has not grown")
-	require.False(t, moves(stacks.GrowForBatch, 5))
-	require.True(t, moves(stacks.GrowForBatch, 12))
-	require.False(t, moves(stacks.GrowForTransaction, 12))
+	require.False(t, moves(inbound.GrowStackForBatch, 5))
+	require.True(t, moves(inbound.GrowStackForBatch, 12))
+	require.False(t, moves(inbound.GrowStackForTransaction, 12))
 }
 
 // moves reports whether Go copies the stack of a new goroutine that calls grow and then uses some KiB.

@@ -1,4 +1,4 @@
-package warnings
+package advice
 
 import (
 	"sync"
@@ -22,7 +22,7 @@ func (l *Listener) Ended(info event.Info, writes event.Writes, isCommitted bool)
 
 	wasRolledBack := l.rolledBack.remove(info.Key)
 	if wasRolledBack && writes == event.NoStatement {
-		l.Logger.Info("idempotency: retry committed without a statement, "+
+		l.logger.Info("idempotency: retry committed without a statement, "+
 			"although the failed attempt wrote to the database; "+
 			"if in-memory state such as a cache or throttle made the retry skip its work, those writes are lost; "+
 			"update such state in AfterCommit (see docs/troubleshooting.md#unprotected-writes)", info.Fields())
