@@ -33,6 +33,7 @@ func TestRelease(t *testing.T) {
 	require.Empty(t, clone.Shell(t, "git status --porcelain"))
 	require.Equal(t, before+"maintainer\n", clone.Shell(t, "git log -1 --format=%P%n%an"))
 	require.Regexp(t, `^# Changelog\n\n## v0\.1\.0 \(\d{4}-\d\d-\d\d\)\n$`, clone.Shell(t, "cat CHANGELOG.md"))
+	require.Equal(t, "v0.1.0", installtest.LastRelease(t, clone.Dir))
 	tags := []string{"v0.1.0", "amqpmessage/v0.1.0", "kafkamessage/v0.1.0", "metrics/v0.1.0", "otel/v0.1.0", "cmd/idempotency/v0.1.0"}
 	require.ElementsMatch(t, tags, strings.Fields(clone.Shell(t, "git tag")))
 	// Only annotated tags have a value for *objectname.

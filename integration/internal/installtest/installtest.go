@@ -22,6 +22,14 @@ const (
 	FirstRelease = "7c84fe801729232416d8e5ef47a6c5537cfda2f1"
 )
 
+// LastRelease returns the tag or commit of the last release.
+func LastRelease(t *testing.T, root string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root, ".ci/last-release"))
+	require.NoError(t, err)
+	return strings.TrimSpace(string(text))
+}
+
 // User has an empty module cache.
 type User struct {
 	// Commit has the files of the checkout.
