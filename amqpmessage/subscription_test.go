@@ -56,7 +56,7 @@ func TestCompetingHandlersAreAMistakeInTheWiring(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, nil)
 	var noted string
-	ctx := context.WithValue(t.Context(), struct{ IdempotencyMistake bool }{}, func(line string) string { noted = line; return line })
+	ctx := context.WithValue(t.Context(), struct{ IdempotencyMistake bool }{}, func(label string) { noted = label })
 
 	_, err := q.subscribe(1).Subscribe(ctx, q.name)
 

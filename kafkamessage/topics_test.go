@@ -127,7 +127,7 @@ func TestCompetingHandlersAreAMistakeInTheWiring(t *testing.T) {
 	subscriber := topic.subscriber(1)
 	topic.subscribe(subscriber)
 	var noted string
-	ctx := context.WithValue(t.Context(), struct{ IdempotencyMistake bool }{}, func(line string) string { noted = line; return line })
+	ctx := context.WithValue(t.Context(), struct{ IdempotencyMistake bool }{}, func(label string) { noted = label })
 
 	_, err := subscriber.Subscribe(ctx, topic.name)
 

@@ -31,8 +31,8 @@ const (
 // newUnreadableMessage turns a record that couldn't be decoded into a message that the middleware
 // refuses without calling the handler.
 //
-// Older versions of the middleware only refuse messages that have no event ID. So the message has
-// no UUID, and the record's headers are renamed in case one of them holds the ID.
+// The message has no UUID, and the record's headers are renamed in case one of them holds the event
+// ID, so that nothing can take it for the event.
 func newUnreadableMessage(record *sarama.ConsumerMessage, err error) *message.Message {
 	msg := message.NewMessage("", record.Value)
 	msg.Metadata = positionMetadata(record)

@@ -7,8 +7,8 @@ import (
 )
 
 // This file declares how this package passes traces to the outbox. The declarations are copies of
-// those in the middleware's internal/contract package, so that any versions of the two modules work
-// together. Never change one, or the outbox's lookup will silently find nothing.
+// those in the middleware's internal/contract package. Change both sides together, or the outbox's
+// lookup will silently find nothing.
 //
 // The copies match because they're aliases of unnamed types, which are identical wherever they're
 // declared. The key's field is never set: its name is what distinguishes it from other keys.

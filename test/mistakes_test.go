@@ -45,7 +45,7 @@ type miswired struct{ message.Subscriber }
 
 func (m miswired) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	if note, ok := ctx.Value(contract.MistakeKey{}).(contract.MistakeFunc); ok {
-		note("the queue is shared; give each handler its own")
+		note("the queue is shared")
 	}
 	return m.Subscriber.Subscribe(ctx, topic)
 }

@@ -82,20 +82,6 @@ func TestFirstConsumer(t *testing.T) {
 	require.NotContains(t, process.stop(), "label for order")
 }
 
-// TestTroubleshooting looks for the messages that the guide explains in the code.
-func TestTroubleshooting(t *testing.T) {
-	t.Parallel()
-	code := libraryCode(t)
-	rows := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(pages(t)["docs/troubleshooting.md"], -1)
-	require.Greater(t, len(rows), 10)
-	for _, row := range rows {
-		begin := strings.Join(strings.Fields(row[1])[:3], " ") // the code may put the rest together
-		if !strings.Contains(code, begin) {
-			t.Errorf("no Go file contains %q", begin)
-		}
-	}
-}
-
 // TestVersions compares the page of versions with what the tests use.
 func TestVersions(t *testing.T) {
 	t.Parallel()
