@@ -32,7 +32,7 @@ const (
 // refuses without calling the handler.
 //
 // The message has no UUID, and the record's headers are renamed in case one of them holds the event
-// ID. Nothing can then mistake it for the event, which still has to be processed once it's readable.
+// ID, so that nothing can take it for the event.
 func newUnreadableMessage(record *sarama.ConsumerMessage, err error) *message.Message {
 	msg := message.NewMessage("", record.Value)
 	msg.Metadata = positionMetadata(record)

@@ -30,8 +30,8 @@ func RecordMistake(label Label, line string) string {
 
 // RecordSubscriberMistake implements contract.MistakeFunc, which the broker modules use to report
 // mistakes.
-func RecordSubscriberMistake(label string) string {
-	return RecordMistake(Label(label), label)
+func RecordSubscriberMistake(label string) {
+	RecordMistake(Label(label), "")
 }
 
 // Mistakes returns the labels that [RecordMistake] has recorded, in sorted order.
