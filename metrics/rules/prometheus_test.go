@@ -76,7 +76,7 @@ func TestPrometheus(t *testing.T) {
 		`ALERTS{alertname="IdempotencyRetentionTooShort", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyUnpublished", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyUncertainCall"}`,
-		`ALERTS{alertname="IdempotencyWiringMistake", alertstate="firing", mistake="one observer has replaced another, which gets no results"}`,
+		`ALERTS{alertname="IdempotencyWiringMistake", alertstate="firing", mistake="WithStatementRollback names a subscriber ID that no handler has"}`,
 	} {
 		p.await(t, query)
 	}
@@ -126,7 +126,8 @@ func startService(t *testing.T, network *nettest.Network) *service {
 	require.NoError(t, postgres.Migrate(t.Context(), s.pool))
 	config.ConnConfig.DialFunc = network.DialContext
 	open := func() *postgres.Store {
-		store, err := postgres.New(t.Context(), pgtest.Open(t, config.Copy()))
+		// The unknown subscriber ID is a mistake that's logged once, before the first scrape.
+		store, err := postgres.New(t.Context(), pgtest.Open(t, config.Copy()), postgres.WithStatementRollback("billing"))
 		require.NoError(t, err)
 		return store
 	}
@@ -144,8 +145,7 @@ func startService(t *testing.T, network *nettest.Network) *service {
 
 	logger := watermill.NopLogger{}
 	s.broker = gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, logger)
-	// The second observer is a mistake that's logged once, before the first scrape.
-	idem, err := idempotency.New(open(), idempotency.WithSubscriberPrefix(""), s.observer, s.observer, idempotency.WithRetries(1), idempotency.WithLogger(logger))
+	idem, err := idempotency.New(open(), idempotency.WithSubscriberPrefix(""), s.observer, idempotency.WithRetries(1), idempotency.WithLogger(logger))
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{}, logger)
 	require.NoError(t, err)
