@@ -8,8 +8,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/uptrace/bun"
+	"github.com/uptrace/bun/dialect/mysqldialect"
 	"github.com/uptrace/bun/dialect/pgdialect"
+	"github.com/uptrace/bun/dialect/sqlitedialect"
 	"github.com/uptrace/bun/migrate"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
 )
 
 func TestGuideKeepsBunAwayFromTheTables(t *testing.T) {
@@ -42,20 +46,34 @@ func TestGuideKeepsBunAwayFromTheTables(t *testing.T) {
 
 func TestBunAppliesTheFileBesideMigrationsInGo(t *testing.T) {
 	t.Parallel()
-	d, dir := newPostgreSQL(t), t.TempDir()
-	for name, text := range map[string]string{"1_label.up.sql": "create table label (id text);", "2_seed.go": "package migrations"} {
-		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+	for name, c := range map[string]struct {
+		create  func(*testing.T) database
+		connect func(*testing.T, database) *bun.DB
+	}{
+		"PostgreSQL": {newPostgreSQL, func(_ *testing.T, d database) *bun.DB { return bun.NewDB(d.DB, pgdialect.New()) }},
+		"SQLite":     {newSQLite, func(_ *testing.T, d database) *bun.DB { return bun.NewDB(d.DB, sqlitedialect.New()) }},
+		"MySQL": {newMySQL, func(t *testing.T, d database) *bun.DB {
+			return bun.NewDB(commandtest.OpenDB(t, "mysql", d.source+"&multiStatements=true"), mysqldialect.New())
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d, dir := c.create(t), t.TempDir()
+			for name, text := range map[string]string{"1_label.up.sql": "create table label (id text);", "2_seed.go": "package migrations"} {
+				require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+			}
+			d.writeMigrations(t, dir)
+			migrations := migrate.NewMigrations()
+			migrations.Add(migrate.Migration{Name: "2", Comment: "seed"})
+			require.NoError(t, migrations.Discover(os.DirFS(dir)))
+			migrator := migrate.NewMigrator(c.connect(t, d), migrations)
+			require.NoError(t, migrator.Init(t.Context()))
+
+			applied, err := migrator.Migrate(t.Context())
+
+			require.NoError(t, err)
+			require.Len(t, applied.Migrations, 3)
+			require.Equal(t, c.create(t).open(t).tables(t), d.tables(t))
+		})
 	}
-	d.writeMigrations(t, dir)
-	migrations := migrate.NewMigrations()
-	migrations.Add(migrate.Migration{Name: "2", Comment: "seed"})
-	require.NoError(t, migrations.Discover(os.DirFS(dir)))
-	migrator := migrate.NewMigrator(bun.NewDB(d.DB, pgdialect.New()), migrations)
-	require.NoError(t, migrator.Init(t.Context()))
-
-	applied, err := migrator.Migrate(t.Context())
-
-	require.NoError(t, err)
-	require.Len(t, applied.Migrations, 3)
-	require.Equal(t, newPostgreSQL(t).open(t).tables(t), d.tables(t))
 }
