@@ -11,8 +11,8 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/spelling"
 	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
-	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 // SuggestSubscriber returns a line to add to a failed command's output if the user seems to have
@@ -28,7 +28,7 @@ func SuggestSubscriber(ctx context.Context, store backend.Reader, typed string) 
 	// A new handler can be paused before it has processed anything.
 	for _, paused := range pausesIn(stats) {
 		id := paused.SubscriberID
-		if id != typed && IsSimilar(typed, id) && !slices.Contains(similar, id) {
+		if id != typed && spelling.IsSimilar(typed, id) && !slices.Contains(similar, id) {
 			similar = append(similar, id)
 		}
 	}
@@ -59,7 +59,7 @@ func SimilarSubscribers(
 
 	var ids []string
 	for _, stat := range stats {
-		if pause.Owns(stat.SubscriberID) || !IsSimilar(typed, stat.SubscriberID) {
+		if pause.Owns(stat.SubscriberID) || !spelling.IsSimilar(typed, stat.SubscriberID) {
 			continue
 		}
 
@@ -83,57 +83,7 @@ func SimilarSubscribers(
 
 	slices.Sort(ids)
 	ids = slices.Compact(ids)
-	return slices.DeleteFunc(ids, func(id string) bool { return id == "" || !IsSimilar(typed, id) })
-}
-
-// IsSimilar reports whether two IDs differ only in case, separators, whitespace, a prefix, a suffix
-// or one typo.
-func IsSimilar(a, b string) bool {
-	// A prefix doesn't have to end with a separator.
-	if a != "" && strings.HasSuffix(b, a) {
-		return true
-	}
-
-	a = normalizeID(a)
-	b = normalizeID(b)
-
-	return hasExtraWords(a, b) || hasExtraWords(b, a) || isWithinOneTypo([]rune(a), []rune(b))
-}
-
-// IsTypo reports whether two IDs differ only in case, separators, whitespace or one typo.
-func IsTypo(a, b string) bool {
-	return isWithinOneTypo([]rune(normalizeID(a)), []rune(normalizeID(b)))
-}
-
-// normalizeID returns the words of an ID in lower case, with one space between them.
-func normalizeID(id string) string {
-	words := strings.FieldsFunc(strings.ToLower(id), func(r rune) bool {
-		return strings.ContainsRune(" .:/-_", r) || display.IsInvisible(r)
-	})
-	return strings.Join(words, " ")
-}
-
-// hasExtraWords reports whether id consists of base with more words either before or after it.
-func hasExtraWords(id, base string) bool {
-	return strings.HasSuffix(id, " "+base) || strings.HasPrefix(id, base+" ")
-}
-
-// isWithinOneTypo allows one missing, extra or wrong character, or two swapped ones.
-func isWithinOneTypo(a, b []rune) bool {
-	// Strip the common prefix and suffix, leaving only the part that differs.
-	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
-		a = a[1:]
-		b = b[1:]
-	}
-	for len(a) > 0 && len(b) > 0 && a[len(a)-1] == b[len(b)-1] {
-		a = a[:len(a)-1]
-		b = b[:len(b)-1]
-	}
-
-	if len(a) == 2 && len(b) == 2 {
-		return a[0] == b[1] && a[1] == b[0]
-	}
-	return len(a) <= 1 && len(b) <= 1
+	return slices.DeleteFunc(ids, func(id string) bool { return id == "" || !spelling.IsSimilar(typed, id) })
 }
 
 // CheckSubscriberExists returns an error unless the handler has claims or failed events, or has

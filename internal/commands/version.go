@@ -1,7 +1,7 @@
-package cli
+package commands
 
 import (
-	"context"
+	"encoding/json"
 	"fmt"
 	"runtime"
 	"runtime/debug"
@@ -17,14 +17,13 @@ type versions struct {
 	Go      string
 }
 
-func (c *cli) runVersion(_ context.Context, _, _ string) error {
+func versionText(flags Flags) string {
 	v := readVersions()
-	if c.flags.json {
-		return c.printJSON(v)
+	if flags.JSON {
+		text, _ := json.MarshalIndent(v, "", "  ") // Strings can always be marshaled.
+		return string(text)
 	}
-
-	_, err := fmt.Fprintf(c.out, "version %s, library %s, %s\n", v.Program, v.Library, v.Go)
-	return err
+	return fmt.Sprintf("version %s, library %s, %s", v.Program, v.Library, v.Go)
 }
 
 func readVersions() versions {

@@ -1,12 +1,10 @@
-package cli
+package commands
 
 import (
 	"fmt"
 	"regexp"
 	"strings"
 	"time"
-
-	"github.com/watermill-idempotency/idempotency/operator/internal/change"
 )
 
 const (
@@ -16,10 +14,6 @@ const (
 
 	quoteTimeHint = "if the time contains spaces, put it in quotes or write it like " + exampleTime
 )
-
-var errMisplacedSince = fmt.Errorf("%w: --since only works with forget and changes, "+
-	"and can't be combined with an event ID. To forget a single event, leave out --since. Otherwise, %s",
-	change.ErrRefused, quoteTimeHint)
 
 // timeLayouts lists the formats that users are likely to paste. "{zone}" stands for each of
 // [zoneLayouts].
@@ -67,14 +61,6 @@ var zoneOffsets = map[string]string{
 // [time.Time.String] appends. The first group is the offset.
 var goTimeSuffix = regexp.MustCompile(`( [+-]\d{4}) ([A-Za-z]{3,5}|[+-]\d+)( m=\S+)?\s*$`)
 
-// optionalSince returns the time of --since, or the zero time if the flag wasn't given.
-func (f cliFlags) optionalSince() (time.Time, error) {
-	if !f.hasSince {
-		return time.Time{}, nil
-	}
-	return parseSince(f.since)
-}
-
 // parseSince parses the value of --since. It refuses a time whose zone is missing or ambiguous. A
 // guess could be hours off, and the deleted claims would then not match the writes that the user
 // has undone.
@@ -95,9 +81,9 @@ func parseSince(text string) (time.Time, error) {
 		}
 	}
 
-	return time.Time{}, fmt.Errorf("%w: --since needs a time in the past with a time zone, such as %s, but got %q. "+
+	return time.Time{}, fmt.Errorf("--since needs a time in the past with a time zone, such as %s, but got %q. "+
 		`Use Z for UTC or a numeric offset ("date +%%z" prints yours), since abbreviations like CST are ambiguous`,
-		change.ErrRefused, exampleTime, text)
+		exampleTime, text)
 }
 
 // normalizeZone reduces the zone in text to a numeric offset where possible, and collapses

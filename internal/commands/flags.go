@@ -1,0 +1,164 @@
+package commands
+
+import (
+	"cmp"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Flags holds the values of the flags, which [newFlagSet] describes.
+type Flags struct {
+	JSON       bool
+	Yes        bool
+	Exact      bool
+	NoPayloads bool
+	Delays     bool
+	Token      string
+	Topic      string
+	SavePath   string
+
+	// Since is zero without --since. SinceText is the time as the user wrote it.
+	Since     time.Time
+	SinceText string
+
+	// Outboxes has an empty name for the default outbox.
+	Outboxes []string
+
+	wantsHelp bool
+
+	// given names the flags on the command line, including those with an empty value.
+	given []string
+}
+
+// newFlagSet defines every command's flags. A flag's help has the name of its value, if any, before
+// a tab.
+func newFlagSet(f *Flags) *flag.FlagSet {
+	set := flag.NewFlagSet("", flag.ContinueOnError)
+	set.SetOutput(io.Discard)
+
+	set.BoolVar(&f.wantsHelp, "h", false, "")
+	set.BoolVar(&f.wantsHelp, "help", false, "")
+	set.BoolVar(&f.JSON, "json", false, "\tprint the result as JSON")
+	set.BoolVar(&f.Yes, "yes", false, "\tdon't ask for confirmation")
+	set.BoolVar(&f.Exact, "exact", false, "\tsave FILE byte for byte, without decoding or checking it")
+	set.BoolVar(&f.NoPayloads, "no-payloads", false,
+		"\thide payloads, metadata, call requests and responses, and errors' details")
+	set.BoolVar(&f.Delays, "delays", false, "\twith --outbox, include the table for each outbox's delayed messages")
+	set.StringVar(&f.SinceText, "since", "", " TIME\tstart at this past time, which needs a time zone, as in "+exampleTime)
+	set.Func("topic", " TOPIC\tthe exact name of the topic", setOnce(&f.Topic))
+	set.Bool("final-failures", false, "\tonly the events whose OnFinalFailure callback has run")
+
+	set.Func("token", " TOKEN\twith --yes, change only the events covered by a token from \"group\" or \"parked\"",
+		func(token string) error {
+			if token == "" {
+				return errors.New(`the token is empty; get one from "idempotency group" or "idempotency parked"`)
+			}
+			return setOnce(&f.Token)(token)
+		})
+	set.Func("save", " FILE\twith --topic, first save the messages to a new file as JSON", func(path string) error {
+		// A file with such a name is hardly ever what the user meant. "-" usually stands for standard
+		// output, and if a script's variable is unset, the next flag takes its place.
+		if strings.HasPrefix(path, "-") {
+			return errors.New("--save needs a file name, and can't write to standard output; " +
+				"if the name really starts with a dash, put ./ in front of it")
+		}
+		return setOnce(&f.SavePath)(path)
+	})
+	set.BoolFunc("outbox", "[=NAME]\tinclude the default outbox or a named one; repeat the flag for each outbox",
+		func(name string) error {
+			switch name {
+			case "false":
+				return errors.New("leave the flag out if you don't want an outbox")
+			case "true":
+				name = ""
+			}
+			f.Outboxes = append(f.Outboxes, name)
+			return nil
+		})
+	return set
+}
+
+// setOnce parses a flag that must not be silently ignored, as it would be if a script passed an
+// unset variable or the user repeated the flag.
+func setOnce(target *string) func(value string) error {
+	return func(value string) error {
+		if value == "" || *target != "" {
+			return errors.New("pass this flag once, with a value that isn't empty")
+		}
+		*target = value
+		return nil
+	}
+}
+
+// parseFlags separates the flags from the command and its arguments. Flags may appear anywhere
+// before "--". It reads on after an error, since a later flag may ask for help.
+func parseFlags(args []string) (flags Flags, words []string, firstErr error) {
+	set := newFlagSet(&flags)
+
+	// Package flag stops at the first word that isn't a flag, so parsing resumes after each such
+	// word.
+	for len(args) > 0 {
+		err := set.Parse(args)
+		consumed := len(args) - set.NArg()
+
+		switch {
+		case err != nil:
+			firstErr = cmp.Or(firstErr, flagError(set, err))
+			consumed = max(consumed, 1)
+		case consumed == 0:
+			words = append(words, args[0])
+			consumed = 1
+		case args[consumed-1] == "--":
+			words = append(words, set.Args()...)
+			consumed = len(args)
+		}
+		args = args[consumed:]
+	}
+
+	set.Visit(func(f *flag.Flag) {
+		// A script may switch a flag off with "=false", which is the same as leaving it out.
+		if value, ok := f.Value.(flag.Getter); !ok || value.Get() != false {
+			flags.given = append(flags.given, "--"+f.Name)
+		}
+	})
+	return flags, words, firstErr
+}
+
+// flagError adds the likely fix to an error from package flag.
+func flagError(set *flag.FlagSet, err error) error {
+	typed, isUnknown := strings.CutPrefix(err.Error(), "flag provided but not defined: -")
+	if !isUnknown {
+		return fmt.Errorf("%w; pass --help to list the flags", err)
+	}
+
+	known := flagsOf(program{isStandalone: true}.commands())
+	if suggestion := suggest(typed, append(known, "--help")); suggestion != "" {
+		return fmt.Errorf("%w; pass --help to list the flags%s", err, suggestion)
+	}
+
+	// In an unquoted time, an offset such as -0700 looks like a flag.
+	if set.Lookup("since").Value.String() != "" {
+		return fmt.Errorf("%w; %s", err, quoteTimeHint)
+	}
+	return fmt.Errorf("%w; pass --help to list the flags, or put -- before an ID that starts with a dash", err)
+}
+
+// resolve sets Since, and refuses flags that don't work together.
+func (f *Flags) resolve() (err error) {
+	switch {
+	case f.Token != "" && !f.Yes:
+		return errors.New("--token needs --yes; add --yes, or leave out --token to confirm the events at the prompt")
+	case f.SavePath != "" && f.NoPayloads:
+		return errors.New("--save writes whole messages, so it can't be combined with --no-payloads")
+	case f.Delays && len(f.Outboxes) == 0:
+		return errors.New("--delays needs an outbox; add --outbox, or --outbox=NAME if it has a name")
+	case slices.Contains(f.given, "--since"):
+		f.Since, err = parseSince(f.SinceText)
+	}
+	return err
+}
