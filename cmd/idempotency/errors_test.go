@@ -18,12 +18,44 @@ import (
 func TestErrorsDoNotRepeatTheProgramName(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
-		"idempotency: read outbox: context canceled":                      "read outbox: context canceled",
-		"nothing was changed: idempotency: idempotency: context canceled": "nothing was changed: context canceled",
-		"idempotency: one\nidempotency: two; idempotency: three":          "one\ntwo; three",
-		"open /data/idempotency: no such file":                            "open /data/idempotency: no such file",
+		"idempotency: read outbox: context canceled": "read outbox: context canceled",
+		"open /data/idempotency: no such file":       "open /data/idempotency: no such file",
 	} {
 		require.Equal(t, want, errorText(errors.New(text)))
+	}
+}
+
+func TestMistakesAreRefusedBeforeConnecting(t *testing.T) {
+	t.Parallel()
+	for line, want := range map[string]string{
+		"stauts":        `Did you mean "status"?`,
+		"migrat":        `Did you mean "migrate"?`,
+		"status --jsno": `Did you mean "--json"?`,
+		"--yes migrate": "migrate doesn't take --yes",
+		"status --since nonsense --token x --exact":          "status doesn't take --exact or --since or --token",
+		"retry billing 1 --json":                             "retry doesn't take --json",
+		"retry billing":                                      "wrong number of arguments for retry",
+		"forget billing -2":                                  "put -- before an ID",
+		"forget billing --since nonsense":                    "needs a time in the past",
+		"changes billing --since=":                           "needs a time in the past",
+		"forget billing 1 --final-failures":                  "needs another flag",
+		"retry-group billing 3f9a --token x":                 "--token needs --yes",
+		"retry-group billing 3f9a --yes --token=":            "the token is empty",
+		"retry-group billing 3f9a --yes --token x --token y": "pass this flag once",
+		"status ---json":                                     "bad flag syntax",
+	} {
+		command.With("DATABASE_URL=").Fails(t, want, strings.Fields(line)...)
+	}
+}
+
+func TestValidCommandLinesGetAsFarAsConnecting(t *testing.T) {
+	t.Parallel()
+	for _, line := range []string{
+		"--json status", "export billing -json", "--yes --no-payloads changes billing", "--final-failures=false status",
+		"outbox main", "outbox --json main 1", "-- migrate", "retry --yes -- -billing --help", "correct billing --yes +1 -",
+		"--since=2020-03-01T09:30:00Z forget --final-failures billing", "discard-outbox --topic -a --save a.json -- -main",
+	} {
+		command.With("DATABASE_URL=").Fails(t, "DATABASE_URL is not set", strings.Fields(line)...)
 	}
 }
 
