@@ -99,7 +99,7 @@ func TestCommandsTakePrintedIDs(t *testing.T) {
 	require.Regexp(t, `paid\\u000a1 +billing +`+group, s.run(t, "status"))
 
 	for _, subscriber := range []string{"billing", "billing.capture"} {
-		for _, args := range [][]string{{"retry", "1"}, {"retry", id}, {"retry", "paid\n1"}, {"retry", group}, {"retry-group", group}} {
+		for _, args := range [][]string{{"retry", "1"}, {"retry", id}, {"retry", "paid\n1"}, {"retry-group", group}} {
 			s.Exec(t, `update idempotency_parked set state = 'stuck', held_until = 0`)
 			s.run(t, args[0], subscriber, args[1])
 			taken := s.take(t)
@@ -117,14 +117,17 @@ func TestCommandsTakePrintedIDs(t *testing.T) {
 	s.refuses(t, "use discard-parked", "discard", "billing", id)
 	s.refuses(t, "when its retry succeeds", "dismiss", "billing", id)
 	s.refuses(t, "a group of parked events", "discard-group", "billing", id)
-	s.refuses(t, "a parked event's ID, number or group", "discard-parked", "shipping", id)
-	s.refuses(t, "a parked event's ID, number or group", "discard-parked", "billing", "")
+	s.refuses(t, "a parked event's ID or number", "discard-parked", "shipping", id)
+	s.refuses(t, "a parked event's ID or number", "discard-parked", "billing", "")
 	require.Contains(t, s.run(t, "discard-parked", "billing.capture", id), "The event was discarded.")
-	require.Contains(t, s.run(t, "discard-parked", "billing", parked.GroupOf("no ID")), "Discarded 1 event.")
+	s.refuses(t, "for a group, use retry-group", "retry", "billing", parked.GroupOf("no ID"))
+	s.refuses(t, "for a group, use discard-group", "discard-parked", "billing", parked.GroupOf("no ID"))
+	require.Contains(t, s.run(t, "discard-group", "billing", parked.GroupOf("no ID")), "Discarded 1 event.")
 
 	s.fail(t, "failed", "timeout")
 	require.Contains(t, s.run(t, "event", parked.GroupOf("timeout")), "timeout")
-	require.Contains(t, s.run(t, "dismiss", "billing", parked.GroupOf("timeout")), "Dismissed 1 event.")
+	s.refuses(t, "for a group, use dismiss-group", "dismiss", "billing", parked.GroupOf("timeout"))
+	require.Contains(t, s.run(t, "dismiss-group", "billing", parked.GroupOf("timeout")), "Dismissed 1 event.")
 }
 
 func TestAmbiguousIDChangesNothing(t *testing.T) {
