@@ -28,7 +28,7 @@ func TestRefusalsAdviseNoHarm(t *testing.T) {
 		"forget shipping " + since:         `run "idempotency pause shipping".*` + undoAgain,
 		"forget hostile " + since:          "may be ignoring the pause.*" + undoAgain,
 		"forget billing.capture " + since:  "has parked events.*restore them first.*resume.*resolve each parked event.*idempotency parked ID",
-		"forget shipping order/1 " + since: "To forget a single event, leave out --since",
+		"forget shipping order/1 " + since: "(?s)wrong number of arguments for forget --since.*forget SUBSCRIBER ID",
 		"forget shipping order/1":          "you didn't type yes$",
 		"discard-parked billing placed":    "you didn't type yes$",
 		"resume " + label:                  "you didn't type yes$",

@@ -1,14 +1,17 @@
 package operator_test
 
 import (
+	"maps"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/operator/internal/change"
 )
 
 // help runs a command line that doesn't need a store.
@@ -72,6 +75,7 @@ func TestUsageErrorsAreShort(t *testing.T) {
 		"retry billing":  "Usage:\n  idempotency retry SUBSCRIBER ID",
 		"event":          "Usage:\n  idempotency event ID",
 		"status --force": "-force; pass --help",
+		"migrate":        `unknown command "migrate"`,
 	} {
 		_, err := help(t, strings.Fields(line)...)
 
@@ -104,8 +108,14 @@ func TestMisplacedFinalFailuresIsRefused(t *testing.T) {
 	for _, line := range []string{"forget billing 1", "forget billing", "retry-all billing", "status"} {
 		_, err := help(t, strings.Fields("--yes --final-failures "+line)...)
 
-		require.ErrorContains(t, err, "--final-failures only works with", line)
+		require.ErrorContains(t, err, "pass --help", line)
 	}
+}
+
+func TestEveryActionIsACommand(t *testing.T) {
+	t.Parallel()
+
+	require.Subset(t, listedCommands(t), slices.Collect(maps.Keys(change.Actions)))
 }
 
 // The examples refer to things that the site doesn't have, so they may fail, but only after their
@@ -124,7 +134,7 @@ func TestExamplesInHelpAreValid(t *testing.T) {
 			args := shellWords(t, files.Replace(example))[1:]
 
 			if _, err := s.answer(t, "no\n", args...); err != nil {
-				require.NotRegexp(t, "pass --help|only works|can only be used|needs a time", err.Error(), example)
+				require.NotRegexp(t, "pass --help|needs a time", err.Error(), example)
 			}
 		}
 	}

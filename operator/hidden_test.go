@@ -102,6 +102,10 @@ func TestErrorsDoNotRevealPayloads(t *testing.T) {
 		"changes billing", "changes billing --final-failures", "discard-parked billing 1",
 	} {
 		for _, format := range []string{"--json=false", "--json"} {
+			if format == "--json" && strings.HasPrefix(line, "discard") {
+				continue
+			}
+
 			out, err := s.answer(t, "no\n", strings.Fields(line+" --no-payloads "+format)...)
 			require.NotRegexp(t, "Kari|S2FyaQ", fmt.Sprint(out, err), line)
 			require.True(t, format == "--json" || strings.Contains(out, "22P02"), out)

@@ -45,7 +45,7 @@ func newFlagSet(f *Flags) *flag.FlagSet {
 	set.BoolVar(&f.wantsHelp, "help", false, "")
 	set.BoolVar(&f.JSON, "json", false, "\tprint the result as JSON")
 	set.BoolVar(&f.Yes, "yes", false, "\tdon't ask for confirmation")
-	set.BoolVar(&f.Exact, "exact", false, "\tsave FILE byte for byte, without decoding or checking it")
+	set.BoolVar(&f.Exact, "exact", false, "\tmake \"correct\" save FILE byte for byte, without checking it")
 	set.BoolVar(&f.NoPayloads, "no-payloads", false,
 		"\thide payloads, metadata, call requests and responses, and errors' details")
 	set.BoolVar(&f.Delays, "delays", false, "\twith --outbox, include the table for each outbox's delayed messages")

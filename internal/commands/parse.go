@@ -92,19 +92,23 @@ func (p program) match(name string, args, flags []string) (command, error) {
 	if forms == nil {
 		return command{}, p.unknownCommand(name)
 	}
-	if i := slices.IndexFunc(forms, func(c command) bool { return c.accepts(args, flags) }); i >= 0 {
-		return forms[i], nil
+
+	problem := name + " needs another flag along with the ones that you passed"
+	if misplaced := without(flags, append(flagsOf(forms), forms[0].commonFlags()...)); len(misplaced) > 0 {
+		problem = name + " doesn't take " + strings.Join(misplaced, " or ")
 	}
 
-	problem := "wrong number of arguments for " + name
-	if misplaced := without(flags, flagsOf(forms)); len(misplaced) > 0 {
-		problem = name + " doesn't take " + strings.Join(misplaced, " or ")
-	} else {
-		if slices.ContainsFunc(forms, func(c command) bool { return c.takesArgs(args) }) {
-			problem = "these arguments and flags of " + name + " don't match any usage below"
+	for _, form := range forms {
+		if !form.takesFlags(flags) {
+			continue
 		}
+		if form.takesArgs(args) {
+			return form, nil
+		}
+
+		problem = "wrong number of arguments for " + strings.Join(append([]string{name}, form.requiredFlags()...), " ")
 		if slices.Contains(flags, "--since") {
-			problem += "; " + quoteTimeHint
+			problem += " (" + quoteTimeHint + ")"
 		}
 	}
 	return command{}, fmt.Errorf("%s; pass --help for details and an example\n%s", problem, usageLines(forms))
@@ -173,8 +177,10 @@ func (c command) IDLabels() (labels []string) {
 	return labels
 }
 
-func (c command) accepts(args, flags []string) bool {
-	return c.takesArgs(args) && len(without(c.requiredFlags(), flags)) == 0 && len(without(flags, c.allFlags())) == 0
+func (c command) takesFlags(flags []string) bool {
+	missing := without(c.requiredFlags(), flags)
+	extra := without(flags, append(c.ownFlags(), c.commonFlags()...))
+	return len(missing) == 0 && len(extra) == 0
 }
 
 func (c command) takesArgs(args []string) bool {
@@ -191,20 +197,23 @@ func (c command) requiredFlags() []string {
 	return slices.DeleteFunc(strings.Fields(c.usage), func(word string) bool { return !strings.HasPrefix(word, "--") })
 }
 
-func (c command) allFlags() []string {
-	flags := append(c.requiredFlags(), strings.Fields(c.flags)...)
-
-	// A service that embeds the CLI can add this flag to whatever its users type.
-	if c.RunSetup == nil {
-		flags = append(flags, "--no-payloads")
-	}
-	return flags
+func (c command) ownFlags() []string {
+	return append(c.requiredFlags(), strings.Fields(c.flags)...)
 }
 
-// flagsOf returns the flags that any of the commands takes.
+// commonFlags returns the flags that a wrapper can add to every command of operator.Run. A command
+// with no prompt or no payloads still does what they ask.
+func (c command) commonFlags() []string {
+	if c.RunSetup != nil {
+		return nil
+	}
+	return []string{"--yes", "--no-payloads"}
+}
+
+// flagsOf returns the flags that the help lists for any of the commands.
 func flagsOf(commands []command) (flags []string) {
 	for _, c := range commands {
-		flags = append(flags, without(c.allFlags(), flags)...)
+		flags = append(flags, without(c.ownFlags(), flags)...)
 	}
 	return flags
 }

@@ -34,7 +34,7 @@ type command struct {
 	// optional.
 	usage string
 
-	// flags lists the optional flags, except for --no-payloads. See [command.allFlags].
+	// flags lists the optional flags. See also [command.commonFlags].
 	flags string
 
 	// summary appears in the list of commands, and details and example in the command's own help.
@@ -60,7 +60,7 @@ var table = []section{
 	{title: "Inspect", commands: []command{
 		{
 			usage:   "status",
-			flags:   "--json",
+			flags:   "--json --no-payloads",
 			summary: "show what needs attention and each handler's recent activity",
 			details: `Show what needs attention, such as failed and parked events, uncertain calls and stuck outboxes,
 followed by each handler's recent activity. The command fails only if some of the data can't be
@@ -70,7 +70,7 @@ read.`,
 		},
 		{
 			usage:   "event ID",
-			flags:   "--json",
+			flags:   "--json --no-payloads",
 			summary: "show which handlers processed an event, and any manual changes to it",
 			details: `Show which handlers have processed an event, along with any errors and manual changes. Given a
 call's name and operation key, show the call's request and response. Any other text is searched for
@@ -80,20 +80,20 @@ in event IDs, operation keys and errors. With --json, only exact matches are pri
 		},
 		{
 			usage:   "event NAME/KEY",
-			flags:   "--json",
+			flags:   "--json --no-payloads",
 			summary: "show a call's request and response",
 			example: "event payment.capture/O-104",
 			Run:     Operator.Event,
 		},
 		{
 			usage:   "event TEXT",
-			flags:   "--json",
+			flags:   "--json --no-payloads",
 			summary: "search event IDs, operation keys and errors for TEXT",
 			Run:     Operator.Event,
 		},
 		{
 			usage:   "parked ID",
-			flags:   "--json",
+			flags:   "--json --no-payloads",
 			summary: "show a parked event (by ID or number) and the events waiting behind it",
 			details: `Show a parked event's error and message, and the events waiting behind it. ID is the event ID or the
 parked event's number. If other events are waiting, the output includes a token for discard-key.`,
@@ -102,7 +102,7 @@ parked event's number. If other events are waiting, the output includes a token 
 		},
 		{
 			usage:   "group SUBSCRIBER GROUP",
-			flags:   "--json",
+			flags:   "--json --no-payloads",
 			summary: "show a group listed by status; --json prints all its events and their messages",
 			details: `Show a group of events that failed with similar errors. GROUP is a group ID from the status command.
 The output includes a token for retry-group, discard-group and dismiss-group. With --json, print
@@ -112,7 +112,7 @@ every event in the group, including the messages of parked events, so you can ba
 		},
 		{
 			usage:   "export SUBSCRIBER",
-			flags:   "--json",
+			flags:   "--json --no-payloads",
 			summary: "print all of a handler's parked events and their messages as JSON",
 			details: `Print all of a handler's parked events and their messages as JSON, with payloads in base64. Use it
 to make a backup before you discard events.`,
@@ -140,7 +140,7 @@ failed, forgotten (waiting for a redelivery), processed or discarded.`,
 		},
 		{
 			usage:   "outbox OUTBOX [NUMBER]",
-			flags:   "--json",
+			flags:   "--json --no-payloads",
 			summary: "show the first message in an outbox, or the message with this number",
 			details: `Show the first message in an outbox, or the message with the given number. OUTBOX is a name from the
 status command. With --json, print the whole message, so you can back it up.`,
@@ -218,7 +218,7 @@ need to fix its data first.`,
 		},
 		{
 			usage:   "correct SUBSCRIBER ID FILE",
-			flags:   "--exact --yes",
+			flags:   "--exact --yes --no-payloads",
 			summary: "retry a parked event with the payload in FILE; to read stdin, pass - and --yes",
 			details: `Replace a parked event's payload with the contents of FILE, and retry the event. Only this handler
 sees the new payload. ID is the event ID or the parked event's number. To read from standard input,
@@ -313,7 +313,7 @@ messages at the broker. GROUP is a group ID from the status command.`,
 	{title: "Repair calls and outgoing messages", commands: []command{
 		{
 			usage:   "executed NAME KEY ANSWER",
-			flags:   "--yes",
+			flags:   "--yes --no-payloads",
 			summary: "mark an uncertain call as executed; ANSWER is its response as JSON",
 			details: `Mark an uncertain call as executed, once you've confirmed with the provider that it went through.
 NAME and KEY are the call's name and operation key, and ANSWER is the response that the handler
@@ -323,7 +323,7 @@ should receive, as JSON. Afterward, retry or replay the events that are waiting 
 		},
 		{
 			usage:   "not-executed NAME KEY",
-			flags:   "--yes",
+			flags:   "--yes --no-payloads",
 			summary: "mark an uncertain call as not executed, so it can be made again",
 			details: `Mark an uncertain call as not executed, so it can be made again. Check with the provider first,
 because if the call did go through, it will be executed twice. NAME and KEY are the call's name and
@@ -374,7 +374,7 @@ It doesn't create or upgrade an outbox's tables. For those, call outbox.Migrate,
 		{
 			usage:   "write-migrations DIALECT DIR",
 			flags:   "--outbox --delays",
-			summary: "write migration files for golang-migrate or goose; DIALECT is postgres, mysql or sqlite",
+			summary: "write migration files for golang-migrate or goose (no database needed)",
 			details: `Write the library's tables to DIR as migration files for golang-migrate or goose. DIALECT is
 postgres, mysql or sqlite. The command only adds the files that DIR doesn't have yet, and doesn't
 need a database.`,

@@ -61,7 +61,7 @@ func (c Command) CheckAll(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, an
 	require.Contains(t, c.Succeeds(t, "", "event", "order/4"), "out of paper")
 	c.Succeeds(t, "", "dismiss", "shipping", "order/4", "--yes")
 	require.Contains(t, c.Succeeds(t, "", "status"), "Nothing here needs you")
-	for _, args := range [][]string{{}, {"help"}, {"--help"}, {"help", "statu"}, {"statu", "--help"}} {
+	for _, args := range [][]string{{}, {"help"}, {"--help"}, {"statu", "--help"}} {
 		require.Contains(t, c.Succeeds(t, "", args...), "Usage: idempotency COMMAND")
 	}
 	for _, name := range []string{"retry", "migrate", "write-migrations"} {
@@ -69,8 +69,8 @@ func (c Command) CheckAll(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, an
 			require.Regexp(t, "(?s)^Usage:\n  idempotency "+name+".*Example:", c.With("DATABASE_URL=").Succeeds(t, "", args...))
 		}
 	}
-	for _, args := range [][]string{{"statu"}, {"event"}, {"event", "1", "2"}, {"forget", "1"}, {"correct", "1", "2"}, {"status", "--force"}, {"migrate", "1"}} {
-		c.Fails(t, "pass --help", args...)
+	for _, args := range [][]string{{"statu"}, {"help", "statu"}, {"event"}, {"event", "1", "2"}, {"forget", "1"}, {"correct", "1", "2"}, {"status", "--force"}, {"migrate", "1"}} {
+		c.With("DATABASE_URL=").Fails(t, "pass --help", args...)
 	}
 	c.Succeeds(t, "yes\n", "skip", "shipping", "order/5")
 	require.Contains(t, c.Succeeds(t, "", "event", "order/5"), "skipped the event for shipping")
