@@ -136,7 +136,7 @@ func flagError(set *flag.FlagSet, err error) error {
 		return fmt.Errorf("%w; pass --help to list the flags", err)
 	}
 
-	known := flagsOf(program{isStandalone: true}.commands())
+	known := flagsOf(table.commands())
 	if suggestion := suggest(typed, append(known, "--help")); suggestion != "" {
 		return fmt.Errorf("%w; pass --help to list the flags%s", err, suggestion)
 	}

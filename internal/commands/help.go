@@ -29,7 +29,8 @@ func (p program) help(words []string) string {
 	switch {
 	case len(words) > 0 && p.find(words[0]) != nil:
 		return describe(p.find(words[0]))
-	case p.isStandalone:
+	case p.find("migrate") != nil:
+		// Only the standalone CLI has that command, and connects by itself.
 		return "Usage: idempotency COMMAND\n\n" + p.listCommands() + "\n\n" + connectionHelp
 	default:
 		return p.listCommands()
@@ -40,7 +41,7 @@ func (p program) listCommands() string {
 	text := "  SUBSCRIBER is a handler's subscriber ID, and ID is an event ID. " +
 		"NAME and KEY are a call's name and operation key."
 
-	for _, section := range p.sections() {
+	for _, section := range p {
 		text += "\n\n  " + section.title + ":"
 		for _, c := range section.commands {
 			text += helpRow(c.usage, c.summary, listColumn)

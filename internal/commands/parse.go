@@ -26,7 +26,7 @@ type Line struct {
 
 // ParseEmbedded parses the arguments of operator.Run, which doesn't offer the [Setup] commands.
 func ParseEmbedded(args []string) (*Line, error) {
-	return program{}.parse(args)
+	return embedded.parse(args)
 }
 
 // ParseStandalone parses the arguments of cmd/idempotency.
@@ -37,7 +37,7 @@ func ParseStandalone(args []string) (*Line, error) {
 	case args[0] == "--version" || args[0] == "-version":
 		args = append([]string{"version"}, args[1:]...)
 	}
-	return program{isStandalone: true}.parse(args)
+	return table.parse(args)
 }
 
 // Arg returns an argument, or "" if there aren't that many.
@@ -46,11 +46,6 @@ func (l *Line) Arg(i int) string {
 		return ""
 	}
 	return l.Args[i]
-}
-
-// program is the standalone or the embedded CLI.
-type program struct {
-	isStandalone bool
 }
 
 func (p program) parse(args []string) (*Line, error) {
@@ -146,14 +141,10 @@ func (p program) find(name string) (forms []command) {
 }
 
 func (p program) commands() (all []command) {
-	for _, s := range p.sections() {
+	for _, s := range p {
 		all = append(all, s.commands...)
 	}
 	return all
-}
-
-func (p program) sections() []section {
-	return slices.DeleteFunc(slices.Clone(table), func(s section) bool { return s.isSetup && !p.isStandalone })
 }
 
 // Name returns the command's name.
