@@ -41,8 +41,8 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"QueryTimeoutLeavesStuck":        testQueryTimeoutLeavesStuck,
 	})
 	drivers.Only("SQLite").Run(t, dbtest.Scenarios{
-		"NeedsNoAuditLog": testNeedsNoAuditLog,
-		"FloodOnShards":   testFloodOnShards,
+		"OutlastsALostAuditLog": testOutlastsALostAuditLog,
+		"FloodOnShards":         testFloodOnShards,
 	})
 }
 
@@ -283,8 +283,8 @@ func testQueryTimeoutLeavesStuck(t *testing.T, d dbtest.Driver) {
 	s.log.Await(t, "not running the event's OnFinalFailure callback", "the failure may have been caused by an outage")
 }
 
-// This callback runs no statement, which is no reason for a warning either.
-func testNeedsNoAuditLog(t *testing.T, d dbtest.Driver) {
+// This callback runs no statement, which is no reason for a warning.
+func testOutlastsALostAuditLog(t *testing.T, d dbtest.Driver) {
 	s := open(t, d)
 	s.db.Exec(t, "drop table idempotency_change")
 	deliver := s.db.Subscribe(t, func(ctx context.Context, _ *sql.DB) error {
@@ -294,6 +294,6 @@ func testNeedsNoAuditLog(t *testing.T, d dbtest.Driver) {
 	require.NoError(t, deliver("1"))
 
 	s.awaitRows(t, 1, "idempotency_claim")
-	require.Empty(t, s.log.With("can't save an event's error"))
+	require.Len(t, s.log.With("can't save an event's error", "idempotency_change"), 1)
 	require.Empty(t, s.log.With("retry committed without a statement"))
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-// SkipAndPurge skips an event, looks it up without its shard key, and lets it expire. It returns the lookup and the log.
-func (s Shop) SkipAndPurge(t *testing.T) string {
+// skipAndPurge skips an event, looks it up without its shard key, and lets it expire. It returns the lookup and the log.
+func (s Shop) skipAndPurge(t *testing.T) string {
 	t.Helper()
 	view, err := sqlstore.New(t.Context(), s.Pool, sqlstore.MySQL(), sqlstore.ForOperators())
 	require.NoError(t, err)
@@ -36,6 +36,6 @@ func (s Shop) SkipAndPurge(t *testing.T) string {
 
 func testSkipOnShards(t *testing.T, s Shop) {
 	t.Helper()
-	require.Contains(t, s.SkipAndPurge(t), "skipped the event for shipping")
+	require.Contains(t, s.skipAndPurge(t), "skipped the event for shipping")
 	s.RequireRows(t, 0, "idempotency_change")
 }

@@ -28,6 +28,7 @@ func TestPrivileges(t *testing.T) {
 			t.Parallel()
 			config := pgtest.Config(t, 1).ConnConfig
 			config.Database = pgtest.Database(t, "")
+			newStore(t, config.Copy())
 			db := stdlib.OpenDB(*config)
 			require.NoError(t, outbox.Migrate(t.Context(), db))
 			require.NoError(t, db.Close())

@@ -13,7 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// A migration of these small tables is over in well under a second unless it has to wait.
+// Most migrations take well under a second unless they have to wait.
 const (
 	firstWaitLog    = 3 * time.Second
 	waitLogInterval = time.Minute

@@ -97,6 +97,12 @@ insert or ignore into main.idempotency_schema values (6);
 -- Migrate
 commit;
 
+-- Migrate
+select count(*) from main.idempotency_parked, main.idempotency_parked_name where id = 0 limit 1;
+
+-- Migrate
+select max(version) from main.idempotency_parked_version;
+
 -- Open
 select file from pragma_database_list where name = 'main';
 
@@ -119,9 +125,6 @@ explain insert into main.idempotency_produced_message (subscriber_id, event_id, 
 -- Open
 explain delete from main.idempotency_produced_message where (subscriber_id, event_id) in (
 	select json_extract(value, '$[0]'), json_extract(value, '$[1]') from json_each($1));
-
--- Migrate parking
-select count(*) from main.idempotency_parked, main.idempotency_parked_name where id = 0 limit 1;
 
 -- Migrate parking
 -- One row for each name. Transactions that change its events take turns on this row. All times are microseconds since 1970.
@@ -172,6 +175,3 @@ create index if not exists main.idempotency_parked_line on idempotency_parked (l
 create index if not exists main.idempotency_parked_event on idempotency_parked (event_hash);
 create index if not exists main.idempotency_parked_due on idempotency_parked (name, state, due_at);
 create index if not exists main.idempotency_parked_group on idempotency_parked (name, state, error_group, due_at);
-
--- Migrate parking again
-select max(version) from main.idempotency_parked_version;
