@@ -3,7 +3,9 @@ package sqlstoretest
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"net/url"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -23,7 +25,7 @@ import (
 // This test needs a real clock, because a simulated one stands still while the database waits.
 func testUpgradeDuringABackup(t *testing.T, d dbtest.Driver) {
 	db := firstTables(t, d)
-	dbtest.ExecuteAll(t, db, oldClaim)
+	dbtest.ExecuteAll(t, db, oldClaim(d))
 	backup := beginBackup(t, d, db)
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -50,6 +52,26 @@ func testUpgradeDuringABackup(t *testing.T, d dbtest.Driver) {
 	current := startOpen(t.Context(), d, db)
 	require.NoError(t, await.Receive(t, current.done), "current tables don't wait for a backup")
 	require.Empty(t, current.log.With("still migrating"))
+}
+
+// By default, mysqldump locks the tables against all writes, so even current tables have to wait.
+func testStartDuringALockingBackup(t *testing.T, d dbtest.Driver) {
+	db := d.Open(t).Pool
+	backup, err := db.Conn(t.Context())
+	require.NoError(t, err)
+	unlock := sync.OnceFunc(func() {
+		_, err := backup.ExecContext(context.WithoutCancel(t.Context()), "unlock tables")
+		require.NoError(t, errors.Join(err, backup.Close()))
+	})
+	t.Cleanup(unlock)
+	_, err = backup.ExecContext(t.Context(), "lock tables idempotency_claim read, idempotency_produced_message read")
+	require.NoError(t, err)
+
+	start := startOpen(t.Context(), d, db)
+
+	start.log.Await(t, "still waiting to write to the library's tables", "--single-transaction")
+	unlock()
+	require.NoError(t, await.Receive(t, start.done))
 }
 
 // firstTables returns a pool on the store's oldest tables. Only their upgrade has to wait for a backup on every database.

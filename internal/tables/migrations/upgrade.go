@@ -24,7 +24,8 @@ const whyMigrationsWait = "a migration has to wait for any backup or long transa
 // change runs apply, which creates or alters the set's tables. The service can't start until that's
 // done, so change tells the operator why it's taking long, or what to do if it fails.
 func (s Set) change(ctx context.Context, log *slog.Logger, apply func() error) error {
-	stopLogging := s.logWhileWaiting(ctx, log)
+	stopLogging := logWhileWaiting(ctx, log, "idempotency: still migrating the library's tables; "+
+		whyMigrationsWait+", and continues as soon as that has finished", s.Table)
 	err := apply()
 	stopLogging()
 
@@ -44,7 +45,8 @@ func (s Set) change(ctx context.Context, log *slog.Logger, apply func() error) e
 		"as a role that may create and alter them, %s", s.Table, err, s.migrateAdvice()))
 }
 
-func (s Set) logWhileWaiting(ctx context.Context, log *slog.Logger) (stop func()) {
+// logWhileWaiting logs text now and then until stop is called, to explain a slow startup.
+func logWhileWaiting(ctx context.Context, log *slog.Logger, text, table string) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	began := time.Now()
 
@@ -60,9 +62,7 @@ func (s Set) logWhileWaiting(ctx context.Context, log *slog.Logger) (stop func()
 			case <-timer.C:
 			}
 
-			log.WarnContext(ctx, "idempotency: still migrating the library's tables; "+whyMigrationsWait+
-				", and continues as soon as that has finished",
-				"table", s.Table, "waited", time.Since(began).Round(time.Second))
+			log.WarnContext(ctx, text, "table", table, "waited", time.Since(began).Round(time.Second))
 			timer.Reset(waitLogInterval)
 		}
 	})
