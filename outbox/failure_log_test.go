@@ -136,7 +136,7 @@ func TestForwardLogsThePrefixOnce(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*outbox.LogAfter)
 		defer cancel()
 
-		require.NoError(t, s.Forward(ctx, to, log.Logger()))
+		forwardUntil(ctx, t, s.newPublisher(t, to, outbox.WithLogger(log.Logger())))
 
 		require.Equal(t, 1, strings.Count(log.Await(t, "earlier_error"), "idempotency: "))
 	})

@@ -63,12 +63,10 @@ func TestManyFailingKeysShareOneSavedFailure(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s := setup(t)
-		keyed, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema), outbox.WithKey(byUUID))
-		require.NoError(t, err)
 		s.publish(t, make([]string, 20)...)
 		to, _ := newBrokenBroker()
 
-		(&service{Outbox: keyed}).forward(t, to)
+		start(t, s.newPublisher(t, to, outbox.WithKey(byUUID)))
 		await.True(t, func() bool { return len(s.savedFailures(t)) == 1 })
 		first := s.savedFailures(t)
 		<-time.After(3 * time.Second)

@@ -243,7 +243,7 @@ func TestStoppingBetweenPassesDeletesTheLastBatch(t *testing.T) {
 			return nil
 		}
 
-		require.NoError(t, s.traced(t, &tracer{}, order).Forward(ctx, broker, nil))
+		forwardUntil(ctx, t, s.newPublisher(t, broker, order))
 
 		require.Zero(t, s.waiting(t))
 	})

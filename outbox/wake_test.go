@@ -74,11 +74,7 @@ func (s *service) traced(t *testing.T, r *tracer, opts ...outbox.Option) *servic
 	t.Helper()
 	config := pgtest.ShareClock(pgtest.Config(t, 1), s.schema)
 	config.ConnConfig.Tracer = r
-	other := &service{db: openDB(t, pgtest.Open(t, config)), schema: s.schema}
-	var err error
-	other.Outbox, err = outbox.New(t.Context(), other.db, append(opts, outbox.WithSchema(s.schema))...)
-	require.NoError(t, err)
-	return other
+	return s.instance(t, openDB(t, pgtest.Open(t, config)), opts...)
 }
 
 func TestCommitWakesTheForwarder(t *testing.T) {
@@ -173,17 +169,14 @@ func TestCommitWakesOnlyItsOwnForwarder(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, own, others := setup(t), newBroker(), &tracer{}
-		for _, start := range []func(){
-			func() { s.traced(t, others, outbox.WithKey(nil)).forward(t, own) },
-			func() { s.forward(t, own) },
-			func() { s.traced(t, others, outbox.WithKey(nil)).forward(t, own) },
-		} {
-			start()
+		publisher := s.newPublisher(t, own)
+		for _, p := range []*outbox.Publisher{s.traced(t, others).newPublisher(t, own), publisher, s.traced(t, others).newPublisher(t, own)} {
+			start(t, p)
 			pass(0)
 		}
 		before := others.statements.Load()
 
-		s.publish(t, "")
+		require.NoError(t, s.handle(t, func(ctx context.Context) error { return publisher.Publish("labels", label(ctx, "")) }))
 
 		pass(0)
 		require.Len(t, own.messages, 1)
@@ -366,10 +359,8 @@ func TestIdlePollIsOneStatement(t *testing.T) {
 		store, err := sqlstore.New(t.Context(), db, sqlstore.PostgreSQL(), sqlstore.WithSchema(s.schema))
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, store.DB().Close()) })
-		onStore, err := outbox.New(t.Context(), store.DB(), outbox.WithSchema(s.schema), order)
-		require.NoError(t, err)
 
-		for _, instance := range []*service{s.traced(t, trace, order), {Outbox: onStore}} {
+		for _, instance := range []*service{s.traced(t, trace, order), s.instance(t, store.DB(), order)} {
 			s.publish(t, "")
 			stop := instance.forward(t, newBroker())
 			pass(outbox.PassInterval)

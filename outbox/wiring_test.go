@@ -45,7 +45,7 @@ func (s *service) errorsAtStart(t *testing.T, to message.Publisher) []string {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	log := &logtest.Log{}
-	require.NoError(t, s.Forward(ctx, to, log.Brief()))
+	forwardUntil(ctx, t, s.newPublisher(t, to, outbox.WithLogger(log.Brief())))
 	return log.With("error: ")
 }
 

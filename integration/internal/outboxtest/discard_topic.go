@@ -79,7 +79,7 @@ type topicService struct {
 	driver dbtest.Driver
 	schema string
 	db     *sql.DB
-	box    *outbox.Outbox
+	box    *Outbox
 
 	pool  *rewritetest.Pool
 	store operator.Store

@@ -98,10 +98,10 @@ type orderFixture struct {
 	orderScenario
 
 	db     *sql.DB
-	writer *outbox.Outbox
+	writer *Outbox
 
 	// forwarder has the same table, but a pool of its own whose statements have to pass gate.
-	forwarder *outbox.Outbox
+	forwarder *Outbox
 	gate      *statementGate
 }
 
@@ -190,8 +190,9 @@ func (r *orderRound) startForwarder(t *testing.T) (stop func()) {
 		return nil
 	}
 
+	publisher := r.forwarder.NewPublisher(t, r.broker, outbox.WithLogger(watermill.NopLogger{}))
 	r.gate.close()
-	stop = ForwardWith(t, r.forwarder, r.broker, watermill.NopLogger{})
+	stop = Start(t, publisher)
 	t.Cleanup(r.gate.open) // Otherwise, a failed test couldn't stop the forwarder.
 
 	if r.isRunning {

@@ -318,8 +318,9 @@ func testWaitsWithoutWriteAheadLog(t *testing.T, f file) {
 
 	for _, begin := range []string{"begin exclusive", "begin; select count(*) from idempotency_outbox"} {
 		Publish(t, db, box, "a1")
+		publisher := box.NewPublisher(t, broker, outbox.WithLogger(log.Logger()))
 		unlock := f.lock(t, begin)
-		stop := ForwardWith(t, box, broker, log.Logger())
+		stop := Start(t, publisher)
 		<-time.After(12 * time.Second)
 		unlock()
 

@@ -46,7 +46,7 @@ func runStuck(t *testing.T, drivers dbtest.Drivers) {
 type stuckService struct {
 	dbtest.Subject
 	driver dbtest.Driver
-	box    *outbox.Outbox
+	box    *Outbox
 }
 
 func stuck(scenario func(t *testing.T, s stuckService), key outbox.Option) func(t *testing.T, d dbtest.Driver) {

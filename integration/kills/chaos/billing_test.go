@@ -8,6 +8,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/integration/internal/brokers"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
@@ -24,7 +25,7 @@ func (p archivePublisher) Publish(topic string, messages ...*message.Message) er
 }
 
 // outboxes are in a schema with the name of their shop.
-type outboxes struct{ unnamed, archive *outbox.Outbox }
+type outboxes struct{ unnamed, archive *outbox.Publisher }
 
 func migrateOutboxes(ctx context.Context, db *sql.DB, shop string) error {
 	if _, err := db.ExecContext(ctx, "create schema "+shop); err != nil {
@@ -35,8 +36,11 @@ func migrateOutboxes(ctx context.Context, db *sql.DB, shop string) error {
 }
 
 func openOutboxes(ctx context.Context, db *sql.DB, shop string) outboxes {
-	schema := outbox.WithSchema(shop)
-	return outboxes{killtest.Must(outbox.New(ctx, db, schema)), killtest.Must(outbox.New(ctx, db, schema, outbox.WithName(archive)))}
+	schema, broker := outbox.WithSchema(shop), brokers.Keyed[shop]
+	return outboxes{
+		unnamed: killtest.Must(outbox.NewPublisher(ctx, db, killtest.Must(broker.Publisher()), schema)),
+		archive: killtest.Must(outbox.NewPublisher(ctx, db, archivePublisher{killtest.Must(broker.Publisher())}, schema, outbox.WithName(archive))),
+	}
 }
 
 // createInvoice returns a handler that notes an order and publishes its invoice through both outboxes. Some first attempts fail after

@@ -45,7 +45,7 @@ func withAndWithoutKey(t *testing.T, test func(t *testing.T, server availability
 // outboxInstance is an outbox with its own pool and broker.
 type outboxInstance struct {
 	db     *sql.DB
-	box    *outbox.Outbox
+	box    *outboxtest.Outbox
 	broker *outboxtest.Broker
 }
 

@@ -29,8 +29,7 @@ const (
 
 // An advisory lock on the table's name ($1) serializes attempts to take the lease. It needs a
 // separate statement, or the lease query's snapshot would miss what the lock's previous holder
-// committed. Instances running older versions hold this lock, as well as row locks, while they
-// publish.
+// committed.
 const (
 	pgTryLockQuery = "select pg_try_advisory_xact_lock(hashtextextended($1, 0))"
 	pgLockQuery    = "select pg_advisory_xact_lock(hashtextextended($1, 0))"

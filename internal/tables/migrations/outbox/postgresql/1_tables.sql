@@ -1,4 +1,4 @@
--- This is the same table as that of watermill-sql, which older versions use. Sessions differ in their time zones.
+-- The table has the same columns as that of watermill-sql. Sessions differ in their time zones.
 create table if not exists {table} (
 	"offset" bigserial,
 	uuid varchar(36) not null,

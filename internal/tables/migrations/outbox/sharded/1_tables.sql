@@ -1,4 +1,4 @@
--- A sequence of Vitess fills the ID. With auto_increment, two shards would use the same one, and Forward would delete both messages.
+-- A sequence of Vitess fills the ID. With auto_increment, two shards would use the same one, and the outbox would delete both messages.
 create table {table} (
 	id         bigint primary key,
 	shard_key  varbinary(255) not null,

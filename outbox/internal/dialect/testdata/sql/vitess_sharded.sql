@@ -25,7 +25,7 @@ select 1 from `shop`.idempotency_outbox_lease limit 1;
 set ddl_strategy = 'direct';
 
 -- Migrate
--- A sequence of Vitess fills the ID. With auto_increment, two shards would use the same one, and Forward would delete both messages.
+-- A sequence of Vitess fills the ID. With auto_increment, two shards would use the same one, and the outbox would delete both messages.
 create table `shop`.idempotency_outbox (
 	id         bigint primary key,
 	shard_key  varbinary(255) not null,
