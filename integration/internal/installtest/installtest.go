@@ -20,6 +20,9 @@ const (
 
 	// FirstRelease is the oldest commit that users may have installed.
 	FirstRelease = "7c84fe801729232416d8e5ef47a6c5537cfda2f1"
+
+	// LastRelease is the only release that has to run beside the checkout, during a rolling deployment or a rollback.
+	LastRelease = "f66b4b1efa3b451cccb4107e65c797b42f6dcdda"
 )
 
 // User has an empty module cache.
@@ -109,12 +112,6 @@ func (p Program) Import(t *testing.T, packages ...string) {
 func (p Program) Write(t *testing.T, code string) {
 	t.Helper()
 	require.NoError(t, os.WriteFile(filepath.Join(p.Dir, "main.go"), []byte(code), 0o600))
-}
-
-// AllowFirstRelease excludes a version that does not exist. The metrics and otel of the first release require it.
-func (p Program) AllowFirstRelease(t *testing.T) {
-	t.Helper()
-	p.Go(t, "mod", "edit", "-exclude="+Library+"@v0.0.0-00010101000000-000000000000")
 }
 
 // Go runs the go command in the module, and returns what it prints.

@@ -1,5 +1,6 @@
-// Package delays kills a service that sends delayed messages, while an older release forwards the
-// same outbox. It needs Kafka, RabbitMQ and faketime, and starts its own PostgreSQL and MariaDB.
+// Package delays kills a service that sends delayed messages, while the last release forwards the
+// same outbox without WithDelays. It needs Kafka, RabbitMQ and faketime, and starts its own
+// PostgreSQL and MariaDB.
 package delays_test
 
 import (

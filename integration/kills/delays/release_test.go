@@ -13,17 +13,14 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 )
 
-// release is a commit whose outbox sends every message immediately.
-const release = "554f2d804bcb3700ce3cae74343c106047a1b814"
-
-// buildRelease returns the path of testdata/forwarder, built from the release. It uses the
-// release's own workspace rather than "go get", so that the drivers needn't be compiled again.
+// buildRelease returns the path of testdata/forwarder, built from the last release. It uses
+// the release's own workspace rather than "go get", so that the drivers needn't be compiled again.
 func buildRelease(t *testing.T) string {
 	t.Helper()
 
 	tree := t.TempDir()
 	archive := filepath.Join(tree, "release.tar")
-	installtest.Run(t, "../../..", nil, "git", "archive", "--output", archive, release)
+	installtest.Run(t, "../../..", nil, "git", "archive", "--output", archive, installtest.LastRelease)
 	installtest.Run(t, tree, nil, "tar", "-xf", archive)
 
 	dir := filepath.Join(tree, "integration", "forwarder")

@@ -1,5 +1,6 @@
 // This program forwards an outbox until its standard input is closed. The test builds it in the
-// source tree of a release that has no delayed messages.
+// source tree of the last release. It leaves out WithDelays, so it only sends messages that the
+// service has found to be due.
 package main
 
 import (

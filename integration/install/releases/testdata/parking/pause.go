@@ -1,0 +1,7 @@
+package main
+
+import "github.com/watermill-idempotency/idempotency"
+
+func init() {
+	middlewareOptions = append(middlewareOptions, idempotency.WithPause())
+}

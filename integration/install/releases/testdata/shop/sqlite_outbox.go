@@ -1,0 +1,5 @@
+package main
+
+func init() {
+	hasOutbox["sqlite"] = true
+}
