@@ -79,16 +79,16 @@ func TestLockedAuditLogDoesNotBlockForwarding(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.openPublisher(t, newBroker()).Start(t.Context(), message.NewDefaultRouter(nil)) // This records the owner.
-	instance := s.instance(t, openDB(t, pgtest.Pool(t, 1)))
+	to, repair := newBrokenBroker()
+	publisher := s.instance(t, openDB(t, pgtest.Pool(t, 1))).newPublisher(t, to)
 	uuids := s.publish(t, "1")
 	tx, err := s.pool.Begin(t.Context())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, tx.Rollback(t.Context())) }()
 	_, err = tx.Exec(t.Context(), "lock table idempotency_change")
 	require.NoError(t, err)
-	to, repair := newBrokenBroker()
 
-	stop := instance.forward(t, to)
+	stop := start(t, publisher)
 	await.True(t, func() (isWaiting bool) {
 		const query = "select exists (select from pg_locks where relation = 'idempotency_change'::regclass and not granted)"
 		require.NoError(t, tx.QueryRow(t.Context(), query).Scan(&isWaiting))

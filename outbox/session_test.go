@@ -65,13 +65,14 @@ func TestForwardStopsWhileThePoolIsFull(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s := setupOnStore(t, 1)
+		stop := s.instance(t, s.store.(*sqlstore.Store).DB()).forward(t, newBroker())
+		pass(0)
 		conn, err := s.db.Conn(t.Context())
 		require.NoError(t, err)
 		defer func() { require.NoError(t, conn.Close()) }()
 		waits := s.db.Stats().WaitCount
-		stop := s.forward(t, newBroker())
 		await.True(t, func() bool { return s.db.Stats().WaitCount > waits })
 
-		stop()
+		requireStopsInTime(t, stop)
 	})
 }

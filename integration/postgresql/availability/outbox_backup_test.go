@@ -45,7 +45,7 @@ func withAndWithoutKey(t *testing.T, test func(t *testing.T, server availability
 // outboxInstance is an outbox with its own pool and broker.
 type outboxInstance struct {
 	db     *sql.DB
-	box    *outboxtest.Outbox
+	box    *outbox.Publisher
 	broker *outboxtest.Broker
 }
 
@@ -55,12 +55,14 @@ func newOutboxInstance(t *testing.T, config *pgx.ConnConfig, opts ...outbox.Opti
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 
 	broker := &outboxtest.Broker{Messages: make(chan *message.Message, 50_000)}
-	return outboxInstance{db: db, box: outboxtest.Open(t, db, opts...), broker: broker}
+	box, err := outbox.OpenPublisher(t.Context(), db, broker, opts...)
+	require.NoError(t, err)
+	return outboxInstance{db: db, box: box, broker: broker}
 }
 
 func (o outboxInstance) start(t *testing.T) {
 	t.Helper()
-	outboxtest.Forward(t, o.box, o.broker)
+	outboxtest.Start(t, o.box)
 	synctest.Wait()
 }
 
@@ -123,7 +125,7 @@ func TestOutboxSkipsForwardedMessagesDuringBackup(t *testing.T) {
 				pgtest.Simulate(t, func(t *testing.T) {
 					busy := newOutboxInstance(t, server.Config(t), key)
 					idle := newOutboxInstance(t, server.Config(t), key)
-					idle.broker = busy.broker
+					idle.broker.Messages = busy.broker.Messages
 					busy.db.SetMaxOpenConns(1)
 					idle.db.SetMaxOpenConns(1)
 					if strings.HasSuffix(name, "vacuum") {

@@ -11,7 +11,7 @@ import (
 )
 
 // An outbox's [Failure] is stored as a row of the audit log. Unlike a row in idempotency_failure,
-// it doesn't make older releases report a failed event. This is a storage format:
+// it isn't reported as a failed event. This is a storage format:
 //
 //	event_id       failureKeyPrefix, followed by the outbox's name
 //	subscriber_id  empty, so that retention treats the row like an outbox's other entries

@@ -10,7 +10,7 @@ import (
 func init() {
 	outboxes = append(outboxes, outboxConfig{name: "commands", options: []outbox.Option{outbox.WithName("commands")}})
 
-	// A fingerprint no longer depends on how JSON is spelled.
+	// The fingerprint of JSON doesn't depend on its spelling.
 	steps = append(steps, func() {
 		remember("canonical", newMiddleware(), newMessage("canonical", paid), newMessage("canonical", `{"amount":5.0,"order":1}`))
 	})
@@ -18,6 +18,7 @@ func init() {
 	// Sharded tables need a database of their own. They're meant for Vitess, but work on MySQL too.
 	modes["sharded"] = func() {
 		idem := open(sqlstore.WithShardKey(func(*message.Message) string { return "42" }))
-		remember("sharded", idem, newMessage("order", "paid"), newMessage("order", "refunded"))
+		remember("sharded", idem, newMessage("order", "paid"))
+		refuse(idem, newMessage("order", "refunded"))
 	}
 }
