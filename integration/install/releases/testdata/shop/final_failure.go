@@ -24,10 +24,10 @@ func init() {
 		})(newMessage("declined", "")))
 
 		var report strings.Builder
-		check(operator.Run(ctx, store, []string{"changes", "shop", "--final-failures", "--json"}, nil, &report))
+		check(operator.Run(ctx, store, []string{"event", "declined"}, nil, &report))
 		reason := regexp.MustCompile(`reason-\w+`).FindString(report.String())
 		if reason == "" {
-			log.Fatal("the final failure isn't listed: ", &report)
+			log.Fatal("the final failure isn't shown: ", &report)
 		}
 		fmt.Println("final failure", reason)
 	})
