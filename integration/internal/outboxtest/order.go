@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -192,7 +193,17 @@ func (r *orderRound) startForwarder(t *testing.T) (stop func()) {
 
 	publisher := r.forwarder.NewPublisher(t, r.broker, outbox.WithLogger(watermill.NopLogger{}))
 	r.gate.close()
-	stop = Start(t, publisher)
+
+	// Start may record the outbox's owner, and those statements wait at the gate too.
+	ctx, cancel := context.WithCancel(t.Context())
+	var starting sync.WaitGroup
+	starting.Go(func() { publisher.Start(ctx, nil) })
+	stop = sync.OnceFunc(func() {
+		cancel()
+		starting.Wait()
+		require.NoError(t, publisher.Shutdown())
+	})
+	t.Cleanup(stop)
 	t.Cleanup(r.gate.open) // Otherwise, a failed test couldn't stop the forwarder.
 
 	if r.isRunning {
