@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -98,10 +99,10 @@ type orderFixture struct {
 	orderScenario
 
 	db     *sql.DB
-	writer *outbox.Outbox
+	writer *Outbox
 
 	// forwarder has the same table, but a pool of its own whose statements have to pass gate.
-	forwarder *outbox.Outbox
+	forwarder *Outbox
 	gate      *statementGate
 }
 
@@ -190,8 +191,19 @@ func (r *orderRound) startForwarder(t *testing.T) (stop func()) {
 		return nil
 	}
 
+	publisher := r.forwarder.NewPublisher(t, r.broker, outbox.WithLogger(watermill.NopLogger{}))
 	r.gate.close()
-	stop = ForwardWith(t, r.forwarder, r.broker, watermill.NopLogger{})
+
+	// Start may record the outbox's owner, and those statements wait at the gate too.
+	ctx, cancel := context.WithCancel(t.Context())
+	var starting sync.WaitGroup
+	starting.Go(func() { publisher.Start(ctx, nil) })
+	stop = sync.OnceFunc(func() {
+		cancel()
+		starting.Wait()
+		require.NoError(t, publisher.Shutdown())
+	})
+	t.Cleanup(stop)
 	t.Cleanup(r.gate.open) // Otherwise, a failed test couldn't stop the forwarder.
 
 	if r.isRunning {
