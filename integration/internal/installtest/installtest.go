@@ -20,9 +20,6 @@ const (
 
 	// FirstRelease is the oldest commit that users may have installed.
 	FirstRelease = "7c84fe801729232416d8e5ef47a6c5537cfda2f1"
-
-	// LastRelease is the only release that has to run beside the checkout, during a rolling deployment or a rollback.
-	LastRelease = "f66b4b1efa3b451cccb4107e65c797b42f6dcdda"
 )
 
 // LastRelease returns the tag or commit of the last release.

@@ -20,7 +20,7 @@ func buildRelease(t *testing.T) string {
 
 	tree := t.TempDir()
 	archive := filepath.Join(tree, "release.tar")
-	installtest.Run(t, "../../..", nil, "git", "archive", "--output", archive, installtest.LastRelease)
+	installtest.Run(t, "../../..", nil, "git", "archive", "--output", archive, installtest.LastRelease(t, "../../.."))
 	installtest.Run(t, tree, nil, "tar", "-xf", archive)
 
 	dir := filepath.Join(tree, "integration", "forwarder")
