@@ -40,7 +40,7 @@ func (f folder) addMigration(script string) (string, error) {
 	return up, nil
 }
 
-// nextNumber returns a timestamp if the folder is empty or its last number is a timestamp.
+// nextNumber returns the current time if the folder is empty or its last number is a time.
 // Otherwise, it adds one to the last number and keeps the padding.
 func (f folder) nextNumber(now time.Time) string {
 	timestamp := now.Format(timestampLayout)
@@ -53,7 +53,16 @@ func (f folder) nextNumber(now time.Time) string {
 	if last, err := time.Parse(timestampLayout, fmt.Sprint(f.lastNumber)); err == nil {
 		return max(timestamp, last.Add(time.Second).Format(timestampLayout))
 	}
-	return fmt.Sprintf("%0*d", f.digits, f.lastNumber+1)
+
+	// After a Unix time, the next number would sort before other branches' migrations, and
+	// golang-migrate skips a file that's older than the last one it has applied.
+	next := fmt.Sprintf("%0*d", f.digits, f.lastNumber+1)
+	for _, unix := range []string{fmt.Sprint(now.Unix()), fmt.Sprint(now.UnixNano())} {
+		if len(unix) == len(fmt.Sprint(f.lastNumber)) {
+			return max(unix, next)
+		}
+	}
+	return next
 }
 
 // createFile is like [os.WriteFile], but never overwrites a file or leaves part of one behind.
