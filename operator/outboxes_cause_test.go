@@ -55,7 +55,7 @@ func TestOutboxAdviceFitsTheCause(t *testing.T) {
 			`update idempotency_change set changed_by = changed_by::jsonb || '{"hung": true}'`,
 			"hasn't responded.*topic labels.*reachable", "discard-outbox",
 		},
-		"not forwarded": {"delete from idempotency_change", "no instance has reported.*calls Start.*older version", "discard-outbox"},
+		"not forwarded": {"delete from idempotency_change", "no instance has reported.*calls Start.*idempotency_change", "discard-outbox"},
 		"stopped after an error": {
 			"update idempotency_change set changed_at = now() - interval '61 seconds'",
 			"no instance has reported.*no queue for labels.*calls Start", "discard-outbox",
