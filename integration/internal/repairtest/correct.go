@@ -84,7 +84,7 @@ func correctionOnThePage(t *testing.T, d dbtest.Driver) {
 	post(strings.Replace(edited, ",", "", 1), http.StatusUnprocessableEntity, "fix line 3")
 	post(`"`+strings.Repeat("x", 1<<20)+`"`, http.StatusUnprocessableEntity, "larger than the limit of 1 MiB")
 	post(`{"zip":"first thought"}`, http.StatusOK, `-   "zip": "bad"`)
-	post(edited, http.StatusOK, `+   "zip": "5003"`)
+	post(edited, http.StatusConflict, `+   "zip": "5003"`)
 	require.NoError(t, s.correct("label", "1", `{"zip":"of a colleague"}`))
 	post(edited, http.StatusUnprocessableEntity, "the data was updated after you last viewed it")
 	s.Exec(t, "update idempotency_parked set held_until = due_at * 2")

@@ -58,6 +58,28 @@ func TestDiffShowsEachChangeOfLargeJSON(t *testing.T) {
 	require.Contains(t, shown[1].Text, "890}]")
 }
 
+func TestDiffShowsOnlyTheRepairOfBrokenJSON(t *testing.T) {
+	t.Parallel()
+
+	for _, test := range []struct{ broken, repaired, want string }{
+		{`{"a":1,"b":2 "c":3,"d":4}`, `{"a":1,"b":2,"c":3,"d":4}`, `-"b":2 "c":3,+"b":2,+"c":3,`},
+		{`{"a": 1, "b": "x, "c": 3}`, `{"a": 1, "b": "x", "c": 3}`, `- "b": "x,+ "b": "x",`},
+		{`{"a":1,"b":x,"c":3}` + "\n", "{\n  \"a\": 1,\n  \"b\": 2,\n  \"c\": 3\n}\n", `-"b":x,+"b":2,`},
+		{"{\n    \"a\": 1,\n    \"b\": 2,\n}", "{\n    \"a\": 1,\n    \"b\": 2\n}", `-    "b": 2,+    "b": 2`},
+		{"{\r\n\"a\": [1]\r\n\"b\": 2\r\n}", "{\r\n\"a\": [1],\r\n\"b\": 2\r\n}", `-"a": [1]+"a": [1],`},
+		{"{\n  \"a\": 1,\n  \"b\": x\n}", `{"a":1,"b":2}`, `-  "b": x+  "b": 2`},
+	} {
+		var changes strings.Builder
+		for _, line := range Diff([]byte(test.broken), []byte(test.repaired)) {
+			if line.Sign != signNone {
+				changes.WriteString(line.Sign + line.Text)
+			}
+		}
+
+		require.Equal(t, test.want, changes.String(), test.broken)
+	}
+}
+
 func TestDiffShowsTheChangeInALongLine(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("ø", 5000)

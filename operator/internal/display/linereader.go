@@ -31,17 +31,44 @@ type lineReader struct {
 func splitPayloads(before, after []byte) (original, edited lineReader) {
 	separator := "\n"
 
+	isSmall := len(before) <= maxIndentedBytes && len(after) <= maxIndentedBytes
+	wasJSON, isJSON := json.Valid(before), json.Valid(after)
+
 	switch {
-	case len(before) <= maxIndentedBytes && len(after) <= maxIndentedBytes:
-		before = []byte(strings.Join(PayloadLines(before), separator))
-		after = []byte(strings.Join(PayloadLines(after), separator))
-	case json.Valid(before) && json.Valid(after):
-		before = Compact(before)
-		after = Compact(after)
+	case wasJSON && isJSON && isSmall:
+		before, after = indented(before), indented(after)
+	case wasJSON && isJSON:
+		before, after = Compact(before), Compact(after)
 		separator = ","
+	case isJSON && isSmall:
+		before, after = layOutRepair(before, after)
 	}
 
 	return newLineReader(before, separator), newLineReader(after, separator)
+}
+
+// layOutRepair gives repaired JSON the layout of the broken text, which can't be indented. Otherwise,
+// every line would look changed. A single line is split after each comma.
+func layOutRepair(broken, repaired []byte) (before, after []byte) {
+	isOneLine := func(text []byte) bool { return !bytes.ContainsRune(bytes.TrimSpace(text), '\n') }
+	split := func(text []byte) []byte { return bytes.ReplaceAll(text, []byte(","), []byte(",\n")) }
+
+	switch {
+	case isOneLine(broken) && isOneLine(repaired):
+		return split(broken), split(repaired)
+	case isOneLine(broken):
+		return split(bytes.TrimRight(broken, "\r\n")), split(Compact(repaired))
+	case isOneLine(repaired):
+		return broken, indented(repaired)
+	default:
+		// The kind of line break means nothing in JSON.
+		toLF := strings.NewReplacer("\r\n", "\n")
+		return []byte(toLF.Replace(string(broken))), []byte(toLF.Replace(string(repaired)))
+	}
+}
+
+func indented(payload []byte) []byte {
+	return []byte(strings.Join(PayloadLines(payload), "\n"))
 }
 
 // newLineReader returns a reader that's positioned at the first line of text.
