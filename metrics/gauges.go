@@ -96,6 +96,14 @@ var (
 	oldestInOutboxDesc = newDesc("oldest_outbox_timestamp_seconds",
 		"Unix time when the oldest message still in the outbox was stored.",
 		"outbox")
+
+	setAsideMessagesDesc = newDesc("set_aside_messages",
+		"Number of messages that operators have set aside from the outbox. Capped at 10,000.",
+		"outbox")
+
+	setAsideReadableDesc = newDesc("set_aside_readable",
+		"1 if the outbox's table of set-aside messages could be read, 0 otherwise.",
+		"outbox")
 )
 
 // Gauges for delayed messages. Only outboxes that have a table for them get these gauges.
@@ -141,6 +149,8 @@ var gaugeDescs = []*prometheus.Desc{
 	outboxMessagesDesc,
 	outboxReadableDesc,
 	oldestInOutboxDesc,
+	setAsideMessagesDesc,
+	setAsideReadableDesc,
 
 	delayedMessagesDesc,
 	nextDelayedDesc,

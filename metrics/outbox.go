@@ -23,6 +23,7 @@ func (m *Metrics) readOutboxes(ctx context.Context) ([]prometheus.Metric, error)
 		metrics = append(metrics, boolGauge(outboxReadableDesc, !outbox.IsUnreadable, outbox.Name))
 		if !outbox.IsUnreadable {
 			metrics = append(metrics, gauge(outboxMessagesDesc, float64(outbox.Messages), outbox.Name))
+			metrics = append(metrics, setAsideGauges(outbox)...)
 		}
 		if outbox.Messages > 0 {
 			metrics = append(metrics, timestampGauge(oldestInOutboxDesc, outbox.Oldest, outbox.Name))
@@ -32,6 +33,14 @@ func (m *Metrics) readOutboxes(ctx context.Context) ([]prometheus.Metric, error)
 		}
 	}
 	return metrics, err
+}
+
+func setAsideGauges(outbox idempotency.OutboxStats) []prometheus.Metric {
+	readable := boolGauge(setAsideReadableDesc, !outbox.IsSetAsideUnreadable, outbox.Name)
+	if outbox.IsSetAsideUnreadable {
+		return []prometheus.Metric{readable}
+	}
+	return []prometheus.Metric{readable, gauge(setAsideMessagesDesc, float64(outbox.SetAside), outbox.Name)}
 }
 
 // delayedGauges returns the gauges for an outbox's delayed messages.

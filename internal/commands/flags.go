@@ -20,6 +20,7 @@ type Flags struct {
 	Delays     bool
 	Token      string
 	Topic      string
+	NewTopic   string
 	SavePath   string
 
 	// Since is zero without --since. SinceText is the time as the user wrote it.
@@ -45,12 +46,13 @@ func newFlagSet(f *Flags) *flag.FlagSet {
 	set.BoolVar(&f.wantsHelp, "help", false, "")
 	set.BoolVar(&f.JSON, "json", false, "\tprint the result as JSON")
 	set.BoolVar(&f.Yes, "yes", false, "\tdon't ask for confirmation")
-	set.BoolVar(&f.Exact, "exact", false, "\tmake \"correct\" save FILE byte for byte, without checking it")
+	set.BoolVar(&f.Exact, "exact", false, "\tsave FILE byte for byte, without checking it")
 	set.BoolVar(&f.NoPayloads, "no-payloads", false,
 		"\thide payloads, metadata, call requests and responses, and errors' details")
 	set.BoolVar(&f.Delays, "delays", false, "\twith --outbox, include the table for each outbox's delayed messages")
 	set.StringVar(&f.SinceText, "since", "", " TIME\tstart at this past time, which needs a time zone, as in "+exampleTime)
 	set.Func("topic", " TOPIC\tthe exact name of the topic", setOnce(&f.Topic))
+	set.Func("to", " TOPIC\tsend to this topic instead", setOnce(&f.NewTopic))
 	set.Bool("final-failures", false, "\tonly the events whose OnFinalFailure callback has run")
 
 	set.Func("token", " TOKEN\twith --yes, change only the events covered by a token from \"group\" or \"parked\"",

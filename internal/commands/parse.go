@@ -155,7 +155,8 @@ func (c command) Name() string {
 // idLabels says what to call each kind of argument that is an ID.
 var idLabels = map[string]string{
 	"SUBSCRIBER": "subscriber ID", "ID": "event ID", "GROUP": "group",
-	"NAME": "call name", "KEY": "operation key", "OUTBOX": "outbox name", "NUMBER": "message number",
+	"NAME": "call name", "KEY": "operation key", "OUTBOX": "outbox name", "OUTBOX_aside": "outbox name",
+	"NUMBER": "message number",
 }
 
 // IDLabels names the leading arguments that are IDs, as opposed to a file name or a response.

@@ -19,6 +19,7 @@ type Operator interface {
 	Correct(ctx context.Context) error
 	ForgetSince(ctx context.Context) error
 	ForgetFinalFailures(ctx context.Context) error
+	RepairTopic(ctx context.Context) error
 	DiscardTopic(ctx context.Context) error
 }
 
@@ -288,8 +289,46 @@ processed. This can't be undone. To discard a parked event, use discard-parked i
 			example: "discard shipping.create-label order-placed/O-104",
 		},
 		{
+			usage: "correct-outbox OUTBOX NUMBER [FILE]", flags: "--to --exact --yes --no-payloads", Run: Operator.Correct,
+			summary: "change the payload or topic of a message that the broker refuses, keeping its place",
+			details: `Replace a message's payload with the contents of FILE, or its topic with --to, or both. The message
+keeps its place, UUID, event ID and metadata. The status command shows the outbox's name and the
+refused message's number. FILE is read and checked as it is for the correct command, and can have up
+to 16 MiB.`,
+			example: "correct-outbox idempotency_outbox 4711 smaller.json",
+		},
+		{
+			usage: "correct-outbox OUTBOX --topic TOPIC --to TOPIC", flags: "--yes", Run: Operator.RepairTopic,
+			summary: "send all of a topic's waiting messages to another topic, keeping their places",
+			example: "correct-outbox idempotency_outbox --topic lables --to labels",
+		},
+		{
+			usage: "set-aside OUTBOX NUMBER", flags: "--yes", Run: Operator.Change,
+			summary: "keep a refused message for later, so that the ones behind it overtake it",
+			details: `Move a message, or all of a topic's waiting messages, to the table OUTBOX_aside. Later messages
+overtake them. They keep their numbers, and status lists them until you resend or discard them.`,
+			example: "set-aside idempotency_outbox 4711",
+		},
+		{
+			usage: "set-aside OUTBOX --topic TOPIC", flags: "--yes", Run: Operator.RepairTopic,
+			summary: "do that for all of a topic's waiting messages",
+			example: "set-aside idempotency_outbox --topic labels",
+		},
+		{
+			usage: "resend OUTBOX_aside NUMBER [FILE]", flags: "--to --exact --yes --no-payloads", Run: Operator.Correct,
+			summary: "put a set-aside message at the end of its outbox, corrected or not",
+			details: `Put a set-aside message, or all of a topic's, at the end of the outbox. Each keeps its UUID, event ID
+and metadata. FILE and --to correct the message as they do for correct-outbox.`,
+			example: "resend idempotency_outbox_aside 4711",
+		},
+		{
+			usage: "resend OUTBOX_aside --topic TOPIC", flags: "--to --yes", Run: Operator.RepairTopic,
+			summary: "do that for all of a topic's set-aside messages, in order",
+			example: "resend idempotency_outbox_aside --topic labels",
+		},
+		{
 			usage: "discard-outbox OUTBOX NUMBER", flags: "--yes", Run: Operator.Change,
-			summary: "delete a message that's blocking an outbox",
+			summary: "delete a message that's blocking an outbox, or is set aside",
 			details: `Delete a message that's blocking an outbox, or all of a topic's waiting and delayed messages. The
 status command shows the outbox's name and the blocked message's number. This can't be undone, so to
 keep a copy, run outbox OUTBOX NUMBER --json first, or use --save with --topic.`,

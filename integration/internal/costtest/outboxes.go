@@ -94,5 +94,5 @@ func (m *Meter) discardTopic(t *testing.T, backlog, catalogue int) {
 			})
 		}},
 	})
-	require.EqualValues(t, 2*perTable, selection.Discarded)
+	require.EqualValues(t, 2*perTable, selection.Changed)
 }

@@ -20,7 +20,8 @@ const (
 	batchReadTimeout = time.Minute
 )
 
-// messageTable is an outbox or its table of delayed messages, along with the matching SQL.
+// messageTable is an outbox or its table of delayed or set-aside messages, along with the matching
+// SQL.
 type messageTable struct {
 	outbox
 	batchStatements
@@ -29,8 +30,12 @@ type messageTable struct {
 	movesTo *outbox
 }
 
-func (t *Tables) waitingTable(box outbox) messageTable {
+// tableOf takes a result of [Tables.findByName].
+func (t *Tables) tableOf(box outbox) messageTable {
 	table := messageTable{outbox: box, batchStatements: t.waiting}
+	if box.asideFrom != nil {
+		table.batchStatements = t.aside
+	}
 	if box.mayMoveLease {
 		table.discard = t.discardAndKeepLease
 	}

@@ -14,8 +14,8 @@ import (
 // outboxTableName matches the table names that package outbox creates. None of them need quoting.
 var outboxTableName = regexp.MustCompile(`^idempotency_([a-z0-9_]{1,32}_)?outbox$`)
 
-// outbox is an outbox table, or its table of delayed messages, as described by the database's
-// catalog.
+// outbox is an outbox table, or its table of delayed or set-aside messages, as described by the
+// database's catalog.
 type outbox struct {
 	// schemaPrefix is the quoted schema, followed by a dot.
 	schemaPrefix string
@@ -32,6 +32,13 @@ type outbox struct {
 	// hasLocalTime is true if created_at is in the session's time zone rather than UTC, as it is in
 	// watermill-sql's table. It's only set on PostgreSQL.
 	hasLocalTime bool
+
+	// payloadType is the type of the envelope's column, which users may have changed from bytea to
+	// json, jsonb or text. It's only set on PostgreSQL.
+	payloadType string
+
+	// asideFrom is the outbox that a table of set-aside messages belongs to, and otherwise nil.
+	asideFrom *outbox
 
 	// delayed is the outbox's table of delayed messages, or nil if it has none.
 	delayed *outbox
@@ -62,11 +69,17 @@ func (o outbox) render(statement string) string {
 	if o.hasLocalTime {
 		zone = "current_setting('TimeZone')"
 	}
-	return tables.Placeholders{"table": o.qualifiedTable(), "unqualifiedTable": o.table, "zone": zone}.Expand(statement)
+	return tables.Placeholders{
+		"table":            o.qualifiedTable(),
+		"unqualifiedTable": o.table,
+		"zone":             zone,
+		"payloadType":      o.payloadType,
+	}.Expand(statement)
 }
 
-// findByName looks up an outbox by a name from [Tables.ListReadable] or [FullName]. Going through
-// the catalog ensures that user input never ends up in a SQL statement.
+// findByName looks up an outbox by a name from [Tables.ListReadable] or [FullName], or its table of
+// set-aside messages. Going through the catalog ensures that user input never ends up in a SQL
+// statement.
 func (t *Tables) findByName(ctx context.Context, name string) (outbox, bool, error) {
 	boxes, err := t.discover(ctx)
 	if err != nil {
@@ -74,6 +87,9 @@ func (t *Tables) findByName(ctx context.Context, name string) (outbox, bool, err
 	}
 
 	for _, box := range boxes {
+		if IsAside(name) {
+			box = box.aside()
+		}
 		if name == box.name() || name == FullName(box.qualifiedTable()) {
 			return box, true, nil
 		}
@@ -119,6 +135,7 @@ func (t *Tables) discoverOnPostgreSQL(ctx context.Context) ([]outbox, error) {
 			&box.mayInsert,
 			&box.mayMoveLease,
 			&box.hasLocalTime,
+			&box.payloadType,
 		)
 		if err != nil {
 			return err

@@ -90,6 +90,22 @@ func (f Failure) IsEarlierErrorFirst() bool {
 	return f.EarlierError != "" && DetailOf(f.EarlierError) > DetailOf(f.Error)
 }
 
+func (f Failure) isAbout(msg Message) bool {
+	return msg.Number == f.Number && msg.Stamp == f.stamp
+}
+
+// errorFor returns the most telling error if f, which may be nil, is about msg.
+func errorFor(msg Message, f *Failure) string {
+	switch {
+	case f == nil || !f.isAbout(msg):
+		return ""
+	case f.IsEarlierErrorFirst():
+		return f.EarlierError
+	default:
+		return f.Error
+	}
+}
+
 // yieldsTo reports whether a later attempt should replace the failure.
 func (f Failure) yieldsTo(later Attempt) bool {
 	switch {
@@ -132,26 +148,34 @@ type failureDetails struct {
 // Failure returns the named outbox's saved failure, and the failed message without its content.
 // The message is nil if it has left the outbox, and both are nil if no failure is saved.
 func (t *Tables) Failure(ctx context.Context, name string) (*Failure, *Message, error) {
-	query := newFailureStatements(t.tables.Dialect, t.tables.Sharding != nil).list
-	log := outbox{schemaPrefix: t.tables.Schema, table: failureTable}
-
-	var saved failureRows
-	if err := t.read(ctx, log, query, []any{failureKeyPrefix + name}, saved.scan); err != nil {
-		return nil, nil, tables.WrapError("read the latest error for outbox "+name, err)
+	latest, err := t.latestFailure(ctx, name)
+	if err != nil || latest == nil {
+		return nil, nil, err
 	}
-	if len(saved) == 0 {
-		return nil, nil, nil
-	}
-	latest := &saved[0]
 
 	msg, err := t.Message(ctx, name, latest.Number, NoContent)
 	if err != nil {
 		return nil, nil, err
 	}
-	if msg == nil || msg.Number != latest.Number || msg.Stamp != latest.stamp {
+	if msg == nil || !latest.isAbout(*msg) {
 		return latest, nil, nil
 	}
 	return latest, msg, nil
+}
+
+// latestFailure returns nil if no failure is saved.
+func (t *Tables) latestFailure(ctx context.Context, name string) (*Failure, error) {
+	query := newFailureStatements(t.tables.Dialect, t.tables.Sharding != nil).list
+	log := outbox{schemaPrefix: t.tables.Schema, table: failureTable}
+
+	var saved failureRows
+	if err := t.read(ctx, log, query, []any{failureKeyPrefix + name}, saved.scan); err != nil {
+		return nil, tables.WrapError("read the latest error for outbox "+name, err)
+	}
+	if len(saved) == 0 {
+		return nil, nil
+	}
+	return &saved[0], nil
 }
 
 // failureRows holds an outbox's saved failures, newest first. There's more than one only if

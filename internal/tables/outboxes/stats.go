@@ -25,8 +25,8 @@ const MaxCounted = 10000
 // If some outboxes can't be read, ListReadable returns the rest along with an error that names the
 // failed ones. The error wraps [ErrNoAccess] if missing privileges are the only cause.
 //
-// If only an outbox's delayed messages can't be read, the outbox is returned with
-// Delayed.IsUnreadable set.
+// If only an outbox's delayed or set-aside messages can't be read, the outbox is returned with
+// Delayed.IsUnreadable or IsSetAsideUnreadable set.
 func (t *Tables) ListReadable(ctx context.Context) ([]idempotency.OutboxStats, error) {
 	report, err := t.collectStats(ctx)
 	if err != nil {
@@ -65,6 +65,15 @@ func (r *statsReport) addError(err error) {
 		r.privilegeErr = errors.Join(r.privilegeErr, err)
 	} else {
 		r.otherErr = errors.Join(r.otherErr, err)
+	}
+}
+
+// addSideError records err, which may be nil, if it suggests an outage. A missing privilege doesn't,
+// and neither does a lock that may belong to another service's migration.
+func (r *statsReport) addSideError(table outbox, kind string, err error) {
+	isLockedElsewhere := !table.isInStoreSchema && sqlstate.IsLockTimeout(err)
+	if err != nil && !isDenied(err) && !isLockedElsewhere {
+		r.addError(tables.WrapError("read the "+kind+" messages in "+table.name(), err))
 	}
 }
 
@@ -109,8 +118,41 @@ func (t *Tables) collectStats(ctx context.Context) (statsReport, error) {
 		}
 	}
 
-	t.addDelayedStats(ctx, boxes, &report)
+	t.addSideStats(ctx, boxes, &report)
 	return report, nil
+}
+
+// addSideStats fills in the delayed and set-aside messages of the report's readable outboxes.
+func (t *Tables) addSideStats(ctx context.Context, boxes []outbox, report *statsReport) {
+	// Each locked table costs a second. Leave the caller half of its time, or it would give up and
+	// lose the outboxes' own figures too.
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
+		defer cancel()
+	}
+
+	for _, box := range boxes {
+		i := slices.IndexFunc(report.stats, func(s idempotency.OutboxStats) bool { return s.Name == box.name() })
+		if i < 0 || report.stats[i].IsUnreadable {
+			continue
+		}
+		stats := &report.stats[i]
+
+		var err error
+		if stats.SetAside, err = t.countAside(ctx, box.aside()); err != nil && !isMissing(err) {
+			stats.IsSetAsideUnreadable = true
+			report.addSideError(box.aside(), "set-aside", err)
+		}
+
+		if box.delayed == nil {
+			continue
+		}
+		if delayed, err := t.readDelayedStats(ctx, *box.delayed); !isMissing(err) {
+			stats.Delayed = &delayed
+			report.addSideError(*box.delayed, "delayed", err)
+		}
+	}
 }
 
 // readStats measures an outbox's backlog from its first [MaxCounted] messages.

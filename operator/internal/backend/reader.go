@@ -104,6 +104,8 @@ type outboxQueries interface {
 	ListReadable(ctx context.Context) ([]idempotency.OutboxStats, error)
 	Message(ctx context.Context, name string, number int64, maxBytes int) (*outboxes.Message, error)
 	Failure(ctx context.Context, name string) (*outboxes.Failure, *outboxes.Message, error)
+	ErrorOf(ctx context.Context, name string, msg outboxes.Message) string
+	ListAside(ctx context.Context, name string) ([]outboxes.Message, error)
 	IsMoving(ctx context.Context, name string, cutoff time.Time) (bool, error)
 	HasDelayedTable(ctx context.Context, name string) (bool, error)
 }

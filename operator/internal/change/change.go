@@ -2,7 +2,7 @@
 // web UI and the CLI that can write.
 //
 // [Change] describes the steps, and [Actions] lists the kinds of change. The bulk changes that only
-// the CLI offers have their own types: [ClaimRange], [FailedClaims] and [TopicDiscard].
+// the CLI offers have their own types: [ClaimRange], [FailedClaims] and [TopicChange].
 package change
 
 import (
@@ -81,6 +81,14 @@ type Request struct {
 	// Answer is the response that the user entered for a call. The web UI also uses it for a
 	// corrected payload.
 	Answer string
+
+	// Edits is true if the user wants to correct a message as they resend it.
+	Edits bool
+}
+
+// IsCorrection reports whether the prepared change has a [Correction] for the caller to fill in.
+func (r Request) IsCorrection() bool {
+	return r.ActionName == CorrectName || r.ActionName == CorrectOutboxName || r.ActionName == ResendName && r.Edits
 }
 
 // claimKey returns the key of the event that a request names.
@@ -258,7 +266,7 @@ type Target struct {
 	Parking       *parking.Stats
 	OutboxMessage *report.OutboxMessage
 
-	// Correction and KeyQueue are set only together with Parked.
+	// KeyQueue is set only together with Parked, and Correction with Parked or OutboxMessage.
 	Correction *Correction
 	KeyQueue   *KeyQueue
 
@@ -279,7 +287,7 @@ type Target struct {
 // Version identifies the target's current state, like an ETag. For a set of events, it's a token
 // that selects the current members. It's never empty.
 func (t *Target) Version() string {
-	// KeyQueue and Correction must come before Parked, which is set along with them.
+	// KeyQueue and Correction must come before the fields that are set along with them.
 	switch {
 	case t.ParkedGroup != nil:
 		return t.ParkedGroup.Token
@@ -295,12 +303,14 @@ func (t *Target) Version() string {
 		return digestValues(t.Failure.FailedAt.UnixNano())
 	case t.Call != nil:
 		return digestValues(t.Call.BegunAt.UnixNano(), t.Call.Attempts, string(t.Call.Answer))
+	case t.Correction != nil && t.OutboxMessage != nil:
+		return digestValues(t.OutboxMessage.Stamp, t.Correction.OldTopic, digest(t.Correction.Before))
 	case t.Correction != nil:
 		return digest(t.Correction.Before)
 	case t.Parked != nil:
 		return digestParked(t.Parked)
 	case t.OutboxMessage != nil:
-		return digestValues(t.OutboxMessage.Stamp)
+		return digestValues(t.OutboxMessage.Stamp, t.OutboxMessage.Topic, t.OutboxMessage.Bytes)
 	default:
 		// There is no state to compare for retry-all, or for skipping an event that isn't parked.
 		return digest(nil)

@@ -23,6 +23,7 @@ type statusJSON struct {
 	Parking            []parking.Stats                `json:"Parking,omitempty"`
 	ParkedGroups       []report.ParkedGroup           `json:"ParkedGroups,omitempty"`
 	Outboxes           []report.Outbox                `json:"Outboxes,omitempty"`
+	SetAside           []report.OutboxMessage         `json:"SetAside,omitempty"`
 	HasForbiddenOutbox bool                           `json:"HasClosedOutbox,omitempty"`
 	Missing            []string                       `json:"Missing"`
 	Database           string                         `json:"Database,omitempty"`
@@ -50,6 +51,7 @@ func newStatusJSON(s *report.Status, database string) statusJSON {
 		Parking:            s.ParkingStats,
 		ParkedGroups:       s.ParkedGroups,
 		Outboxes:           s.Outboxes,
+		SetAside:           s.SetAside,
 		HasForbiddenOutbox: s.HasForbiddenOutbox,
 		Missing:            missing,
 		Database:           database,

@@ -192,9 +192,15 @@ func (p printer) printCall(c report.Call) {
 }
 
 func (p printer) printOutboxMessage(msg *report.OutboxMessage) {
-	p.printField("stored", fmt.Sprintf("%s as number %d, %s",
+	label := "stored"
+	if msg.IsAside() {
+		label = "set aside"
+	}
+
+	p.printField(label, fmt.Sprintf("%s as number %d, %s",
 		display.ExactTime(msg.StoredAt), msg.Number, display.Plural(msg.Bytes, "byte")))
 	p.printLineField("event", msg.EventID)
 	p.printLineField("topic", msg.Topic)
+	p.printField("error", msg.Error)
 	p.printContent(parking.Content{UUID: msg.UUID, Metadata: msg.Metadata, Payload: msg.Payload, IsCut: msg.IsCut})
 }

@@ -50,6 +50,7 @@ type Lists struct {
 	UncertainCalls []Call
 	failureGroups  []FailureGroup
 	Unpublished    []idempotency.UnpublishedEvent
+	SetAside       []OutboxMessage
 	ParkedGroups   []ParkedGroup
 	parkedEvents   []ParkedEvent
 	changes        []audit.Change
@@ -115,6 +116,7 @@ func (l *Lists) maxLength() int {
 		len(l.UncertainCalls),
 		len(l.failureGroups),
 		len(l.Unpublished),
+		len(l.SetAside),
 		len(l.ParkedGroups),
 		len(l.parkedEvents),
 		len(l.changes),
@@ -134,7 +136,8 @@ func (l *Lists) IsPaused(subscriberID string) bool {
 	return containsPause(l.Pauses, subscriberID)
 }
 
-// TroubledOutboxes returns the outboxes that are stuck, or have a problem with delayed messages.
+// TroubledOutboxes returns the outboxes that are stuck, or have a problem with delayed or set-aside
+// messages.
 func (l *Lists) TroubledOutboxes() []Outbox {
 	return Filter(l.Outboxes, Outbox.isTroubled)
 }

@@ -167,6 +167,10 @@ func (f Finder) LookupOutboxMessage(ctx context.Context, name, numberText string
 			return listOutboxes(ctx, f.store)
 		})
 		result.NotFoundText += maybeDelayedHint(boxes.readable)
+
+		if hint := SetAsideHint(ctx, f.store, name, numberText); hint != "" {
+			result.NotFoundText = "The " + hint + "."
+		}
 	}
 	return result
 }
@@ -234,7 +238,7 @@ type Result struct {
 	// Lists has related items, such as a group's members or the problems that mention Text.
 	Lists Lists
 
-	// otherOutboxes need attention, but have no known connection to Text.
+	// otherOutboxes need attention or have set-aside messages, but no known connection to Text.
 	otherOutboxes []Outbox
 
 	NotFoundText string

@@ -18,7 +18,7 @@ const (
 		"such as order-placed/O-104 (for a CloudEvent, the source and id separated by a space), " +
 		"or a call's name and operation key, such as payment.capture/O-104. " +
 		"An event won't show up if it's still being processed or its claim has expired. " +
-		"The search doesn't cover payloads or outboxes."
+		"The search doesn't cover payloads, or messages that are waiting in an outbox."
 
 	maybeDroppedText = " The event may also have failed and then been dropped when the list of failures filled up."
 )
@@ -68,10 +68,13 @@ func (f Finder) Search(ctx context.Context, input string) *Result {
 			UncertainCalls: relatedCalls,
 			failureGroups:  ungrouped(Filter(problems.failed, related.matchesFailure)),
 			Unpublished:    Filter(problems.unpublished, related.matchesUnpublished),
+			SetAside:       Filter(problems.setAside, func(m OutboxMessage) bool { return m.mentions(text) }),
 			parkedEvents:   relatedParked,
 			Outboxes:       Filter(troubledOutboxes, related.matchesOutbox),
 		},
-		otherOutboxes: Filter(troubledOutboxes, func(o Outbox) bool { return !related.matchesOutbox(o) }),
+		otherOutboxes: Filter(problems.outboxes, func(o Outbox) bool {
+			return (o.needsAttention() || o.hasSetAside()) && !related.matchesOutbox(o)
+		}),
 	}
 
 	for _, failed := range latestPerEvent(finalFailures) {

@@ -25,6 +25,7 @@ type problemSet struct {
 	failed         []Failure
 	uncertainCalls []Call
 	unpublished    []idempotency.UnpublishedEvent
+	setAside       []OutboxMessage
 
 	// dropped has the failure log's overflow entries. See [Failure.IsOverflow].
 	dropped []Failure
@@ -67,15 +68,19 @@ func (r *sectionReader) readProblems(ctx context.Context, page int) problemSet {
 		return listOutboxes(ctx, r.store)
 	})
 
+	setAside := r.readSetAside(ctx, outboxes.readable)
+
 	return problemSet{
 		failed:             Filter(failures, func(f Failure) bool { return !f.IsOverflow() }),
 		uncertainCalls:     withWaitingEvents(uncertainCallsIn(openCalls), failures),
 		unpublished:        unpublished,
+		setAside:           setAside,
 		dropped:            Filter(failures, Failure.IsOverflow),
 		outboxes:           outboxes.readable,
 		hasForbiddenOutbox: outboxes.hasForbidden,
 		hasFailureLog:      hasFailureLog,
-		isTruncated:        len(failures) == limit || len(openCalls) == limit || len(unpublished) == limit,
+		isTruncated: len(failures) == limit || len(openCalls) == limit || len(unpublished) == limit ||
+			len(setAside) >= MaxItems,
 	}
 }
 

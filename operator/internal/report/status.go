@@ -75,6 +75,7 @@ func ReadStatus(ctx context.Context, store backend.Reader, page int) *Status {
 			UncertainCalls: problems.uncertainCalls,
 			failureGroups:  groupFailures(failed),
 			Unpublished:    problems.unpublished,
+			SetAside:       problems.setAside,
 			ParkedGroups:   summary.groups,
 		},
 		Subscribers:        handlers.subscribers,

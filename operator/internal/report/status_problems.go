@@ -12,6 +12,7 @@ const (
 	problemUncertainCall problemKind = "uncertain-call"
 	problemUnpublished   problemKind = "unpublished"
 	problemOutbox        problemKind = "outbox"
+	problemSetAside      problemKind = "set-aside"
 	problemParkedMany    problemKind = "parked-many"
 	problemParkedLong    problemKind = "parked-long"
 	problemParkedStuck   problemKind = "parked-stuck"
@@ -78,6 +79,9 @@ func (s *Status) Problems() problemList {
 	}
 	for _, box := range Filter(s.Outboxes, Outbox.needsAttention) {
 		list.add(problemOutbox, box.Name, 1)
+	}
+	for _, box := range s.Outboxes {
+		list.add(problemSetAside, box.Name, int(box.SetAside))
 	}
 
 	s.addParkingProblems(&list)

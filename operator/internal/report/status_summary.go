@@ -72,7 +72,7 @@ func (s *Status) problemHeadline(list problemList, singular, plural string) stri
 func (s *Status) IsIncomplete() bool {
 	return s.isTruncated || len(s.Missing) > 0 || len(s.Dropped) > 0 || s.HasForbiddenOutbox ||
 		s.FlowError != "" || s.RateError != "" ||
-		slices.ContainsFunc(s.Outboxes, Outbox.hasUnreadableDelayed) ||
+		slices.ContainsFunc(s.Outboxes, Outbox.isPartlyUnreadable) ||
 		slices.ContainsFunc(s.Floods, func(f Flood) bool { return f.IsTruncated })
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"net/url"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/operator/internal/change"
@@ -16,6 +17,7 @@ const webSkipTimeout = 50 * time.Second
 // These are the fields of the confirmation forms in the templates.
 const (
 	fieldAnswer  = "answer"  // A call's response, or a corrected payload.
+	fieldTopic   = "topic"   // The corrected topic of an outbox's message.
 	fieldSeen    = "seen"    // The version of the target that the user saw.
 	fieldAnyway  = "anyway"  // Set if the user insists on an unusual answer.
 	fieldPreview = "preview" // Identifies the diff that the user saw.
@@ -25,15 +27,10 @@ const (
 // caller has checked the visitor's permissions.
 func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 	ctx := r.Context()
-	query := r.URL.Query()
 	isSubmitted := r.Method == http.MethodPost
 
-	req := change.Request{
-		ActionName: query.Get(paramAction),
-		Owner:      query.Get(paramOwner),
-		ID:         query.Get(paramID),
-		Answer:     r.PostFormValue(fieldAnswer),
-	}
+	req := requestFrom(r.URL.Query())
+	req.Answer = r.PostFormValue(fieldAnswer)
 
 	prepared, err := change.Prepare(ctx, visitor.writer, req)
 	if err != nil {
@@ -51,6 +48,15 @@ func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 		return confirmationView(http.StatusOK, prepared)
 	}
 	return ui.submitChange(r, visitor, req, prepared)
+}
+
+func requestFrom(query url.Values) change.Request {
+	return change.Request{
+		ActionName: query.Get(paramAction),
+		Owner:      query.Get(paramOwner),
+		ID:         query.Get(paramID),
+		Edits:      query.Has(paramEdit),
+	}
 }
 
 // submitChange executes and logs a change. req is the request as it was submitted, whereas

@@ -9,6 +9,7 @@ import (
 	"context"
 	"database/sql"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -141,6 +142,10 @@ func (c Config) log() *slog.Logger {
 	return logs.To(c.Logger)
 }
 
+func (c Config) migrate(ctx context.Context, kind tables.Dialect, db *sql.DB) error {
+	return c.MigrationSet.MigrateOutbox(ctx, kind, db, tables.Config{Schema: c.Schema, Logger: c.Logger}, c.HasDelays)
+}
+
 // Open finds the outbox table and returns the dialect for db.
 func Open(ctx context.Context, db *sql.DB, cfg Config) (Dialect, error) {
 	kind, err := detectDatabase(ctx, db)
@@ -149,7 +154,19 @@ func Open(ctx context.Context, db *sql.DB, cfg Config) (Dialect, error) {
 	}
 
 	openDialect := tables.Choose(kind, openPostgreSQL, openMySQL, openSQLite)
-	return openDialect(ctx, db, cfg)
+	d, err := openDialect(ctx, db, cfg)
+	if err != nil {
+		return nil, err
+	}
+
+	set := cfg.MigrationSet
+	if v, isVitess := d.(vitess); isVitess {
+		set.IsSharded = v.isSharded
+	}
+	if err := set.CheckAside(ctx, kind, db, strings.TrimSuffix(d.TableName(), set.Table)); err != nil {
+		return nil, err
+	}
+	return d, nil
 }
 
 // Migrate creates or upgrades the outbox's tables.

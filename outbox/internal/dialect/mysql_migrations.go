@@ -41,17 +41,9 @@ func migrateMySQL(ctx context.Context, db *sql.DB, cfg Config) error {
 		return errDelaysOnVitess
 	}
 
-	migrationConfig := tables.Config{Schema: cfg.Schema, Logger: cfg.Logger}
-	set := cfg.MigrationSet
-	set.IsSharded = isVitess && v.isSharded
-	if err := set.Migrate(ctx, tables.MySQL{}, db, migrationConfig); err != nil {
+	cfg.MigrationSet.IsSharded = isVitess && v.isSharded
+	if err := cfg.migrate(ctx, tables.MySQL{}, db); err != nil {
 		return err
-	}
-
-	if cfg.HasDelays {
-		if err := set.Delayed().Migrate(ctx, tables.MySQL{}, db, migrationConfig); err != nil {
-			return err
-		}
 	}
 
 	err = m.convertSizeColumn(ctx)

@@ -16,18 +16,6 @@ type postgreSQLDelayed struct {
 	outbox postgreSQL
 }
 
-// migratePostgreSQLDelayed creates the table next to the outbox, which isn't always in the first
-// schema of the search path.
-func migratePostgreSQLDelayed(ctx context.Context, db *sql.DB, cfg Config) error {
-	schema, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), cfg.Schema, cfg.MigrationSet)
-	if err != nil {
-		return err
-	}
-
-	migrationConfig := tables.Config{Schema: tables.Unquote(schema), Logger: cfg.Logger}
-	return cfg.MigrationSet.Delayed().Migrate(ctx, tables.PostgreSQL{}, db, migrationConfig)
-}
-
 func (p postgreSQL) OpenDelayed(ctx context.Context, cfg Config) (DelayedTable, error) {
 	schema := tables.Unquote(strings.TrimSuffix(p.table, cfg.MigrationSet.Table))
 	if _, err := migrations.FindOnPostgreSQL(ctx, p.db, cfg.log(), schema, cfg.MigrationSet.Delayed()); err != nil {

@@ -37,13 +37,7 @@ type sqlite struct {
 }
 
 func migrateSQLite(ctx context.Context, db *sql.DB, cfg Config) error {
-	migrationConfig := tables.Config{Logger: cfg.Logger}
-
-	err := cfg.MigrationSet.Migrate(ctx, tables.SQLite{}, db, migrationConfig)
-	if err != nil || !cfg.HasDelays {
-		return err
-	}
-	return cfg.MigrationSet.Delayed().Migrate(ctx, tables.SQLite{}, db, migrationConfig)
+	return cfg.migrate(ctx, tables.SQLite{}, db)
 }
 
 func openSQLite(ctx context.Context, db *sql.DB, cfg Config) (Dialect, error) {

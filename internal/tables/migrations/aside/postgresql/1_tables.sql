@@ -1,0 +1,15 @@
+-- Operators set messages aside here until they resend or discard them. Nothing forwards this table.
+create table if not exists {table} (
+	id         bigint primary key, -- the message's number in the outbox
+	created_at timestamptz not null,
+	summary    bytea not null, -- JSON
+	envelope   bytea not null  -- JSON
+);
+
+-- Each role gets the privileges that it has on the outbox.
+do $$ declare who text; what text; begin
+	for who, what in
+		select case a.grantee when 0 then 'public' else quote_ident(pg_get_userbyid(a.grantee)) end, a.privilege_type
+		from pg_class c, aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) a
+		where c.oid = to_regclass(regexp_replace('{table}', '_aside$', '')) and a.privilege_type in ('SELECT', 'INSERT', 'DELETE')
+	loop execute format('grant %s on %s to %s', what, '{table}', who); end loop; end $$;
