@@ -55,7 +55,7 @@ func TestAdviceNamesItsCondition(t *testing.T) {
 	s.Exec(t, "update idempotency_parked_name set served_at = 0")
 
 	require.Regexp(t, "(?s)unless it was stopped on purpose.*If one ordering key has a flood of events that nobody needs.*"+
-		"If this message can never be delivered, discard.*only if.*nobody needs any of its messages", s.run(t, "status"))
+		"If the message itself is wrong, correct it.*keeps the order.*If that has to wait, set aside.*overtake it", s.run(t, "status"))
 	require.Contains(t, s.run(t, "parked", "refused"), "Discard it only if its work has been done")
 	require.Contains(t, s.run(t, "discard-parked", "billing", "refused"), "even in a replay")
 	// An empty name is listed only while a subscriber serves it.

@@ -36,7 +36,7 @@ func TestOutboxAdviceFitsTheCause(t *testing.T) {
 		"rejected": {
 			"select 1",
 			"topic labels.*no queue for labels.*minutes ago.*missing queue.*broker outage.*" +
-				"discard-outbox idempotency_outbox 1.*discard-outbox idempotency_outbox --topic labels",
+				"correct-outbox idempotency_outbox 1 FILE.*set-aside idempotency_outbox 1.*set-aside idempotency_outbox --topic labels",
 			"calls Start",
 		},
 		"changed error": {
@@ -53,12 +53,12 @@ func TestOutboxAdviceFitsTheCause(t *testing.T) {
 		},
 		"hung": {
 			`update idempotency_change set changed_by = changed_by::jsonb || '{"hung": true}'`,
-			"hasn't responded.*topic labels.*reachable", "discard-outbox",
+			"hasn't responded.*topic labels.*reachable", "set-aside idempotency_outbox",
 		},
-		"not forwarded": {"delete from idempotency_change", "no instance has reported.*calls Start.*idempotency_change", "discard-outbox"},
+		"not forwarded": {"delete from idempotency_change", "no instance has reported.*calls Start.*idempotency_change", "set-aside idempotency_outbox"},
 		"stopped after an error": {
 			"update idempotency_change set changed_at = now() - interval '61 seconds'",
-			"no instance has reported.*no queue for labels.*calls Start", "discard-outbox",
+			"no instance has reported.*no queue for labels.*calls Start", "set-aside idempotency_outbox",
 		},
 		"number reused":  {"update idempotency_outbox set uuid = 'another'", "is gone.*Check again", "no queue"},
 		"damaged record": {"update idempotency_change set changed_by = 'x'", "hasn't resumed publishing", "no queue"},
@@ -129,15 +129,15 @@ func TestOutboxErrorIsShownAsText(t *testing.T) {
 func TestOutboxCommandsCanBePasted(t *testing.T) {
 	t.Parallel()
 	withBlockedOutbox(t, "-it's $HOME", func(t *testing.T, s *site) {
-		const discardTopic = `idempotency discard-outbox idempotency_outbox --topic '-it'\''s $HOME' --save discarded.json`
+		const setTopicAside = `idempotency set-aside idempotency_outbox --topic '-it'\''s $HOME'`
 
 		prompt, err := s.answer(t, "no\n", "discard-outbox", "idempotency_outbox", "1")
 
 		require.Error(t, err)
 		require.Contains(t, prompt, "first run: idempotency outbox idempotency_outbox 1 --json\n")
 		require.Contains(t, s.run(t, "outbox", "idempotency_outbox", "1", "--json"), `"Payload"`)
-		require.Contains(t, s.run(t, "status"), discardTopic)
-		require.Contains(t, html.UnescapeString(serve(t, operator.Handler(s.Store, nil), http.MethodGet, "")), discardTopic)
+		require.Contains(t, s.run(t, "status"), setTopicAside)
+		require.Contains(t, html.UnescapeString(serve(t, operator.Handler(s.Store, nil), http.MethodGet, "")), setTopicAside)
 	})
 }
 
@@ -201,7 +201,7 @@ func TestSearchReportsOnAnOutboxOnlyIfTheEventBlocksIt(t *testing.T) {
 	} {
 		for _, out := range []string{s.run(t, "event", id), s.get(t, "?event="+id)} {
 			require.Equal(t, want.hasHint, strings.Contains(out, hint), out)
-			require.Equal(t, want.hasReport, strings.Contains(out, "discard-outbox idempotency_outbox"), out)
+			require.Equal(t, want.hasReport, strings.Contains(out, "set-aside idempotency_outbox"), out)
 		}
 	}
 }

@@ -77,8 +77,8 @@ func (l *failureLog) writeFailure(text string, recent recentErrors) {
 	}
 
 	if first.offset != 0 {
-		text += ", or if the message can never be sent, discard it with: " +
-			cmdline.Format("discard-outbox", name, strconv.FormatInt(first.offset, 10))
+		text += ", or if the message can't be sent as it is, correct it (see idempotency help correct-outbox) " +
+			"or let later messages overtake it with: " + cmdline.Format("set-aside", name, strconv.FormatInt(first.offset, 10))
 		fields["number"] = first.offset
 	}
 

@@ -62,7 +62,7 @@ func TestGeneralAdviceIsFoldedAway(t *testing.T) {
 	t.Parallel()
 	site, b := newSiteWithDistractions(t), startBrowser(t)
 	site.BlockOutbox(t, "labels")
-	folded := []string{"If you renamed or removed the handler", "idempotency discard-outbox idempotency_outbox 1"}
+	folded := []string{"If you renamed or removed the handler", "idempotency set-aside idempotency_outbox 1"}
 
 	b.open(site.URL)
 

@@ -73,6 +73,11 @@ func TestDiscardTopic(t *testing.T) {
 	outboxtest.RunDiscardTopic(t, drivers)
 }
 
+func TestOutboxRepair(t *testing.T) {
+	t.Parallel()
+	outboxtest.RunRepair(t, drivers)
+}
+
 func TestUnprotectedWrites(t *testing.T) {
 	t.Parallel()
 	unprotectedtest.Run(t, dbtest.Drivers{dbtest.PGXPool, dbtest.PGX, dbtest.Modernc}.WithWAL())

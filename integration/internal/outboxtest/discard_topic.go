@@ -533,8 +533,9 @@ func testSurvivesADeadlock(t *testing.T, s *topicService) {
 	s.requireRows(t, 0, 0, 2)
 }
 
-func testNamesMissingPrivileges(t *testing.T, s *topicService) {
-	grant := func(privilege string) { dbtest.ExecuteAll(t, s.db, "grant "+privilege+" to "+s.schema) }
+// useNewRole makes the operator a role that can only read the store's main tables and the outbox.
+func (s *topicService) useNewRole(t *testing.T) (grant func(privilege string)) {
+	grant = func(privilege string) { dbtest.ExecuteAll(t, s.db, "grant "+privilege+" to "+s.schema) }
 	var source string
 	if s.driver.Is("PostgreSQL") {
 		dbtest.ExecuteAll(t, s.db, "create role "+s.schema)
@@ -552,11 +553,16 @@ func testNamesMissingPrivileges(t *testing.T, s *topicService) {
 	for table := range strings.FieldsSeq("claim produced_message call failure outbox") {
 		grant("select on idempotency_" + table)
 	}
-	grant("insert on idempotency_outbox_delayed")
 	store, err := sqlstore.New(t.Context(), dbtest.OpenDB(t, s.driver.SQLName, source, 1), s.driver.Dialect, sqlstore.ForOperators())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.DB().Close()) })
 	s.store = store
+	return grant
+}
+
+func testNamesMissingPrivileges(t *testing.T, s *topicService) {
+	grant := s.useNewRole(t)
+	grant("insert on idempotency_outbox_delayed")
 	s.publish(t, goneTopic, "a1", "a2", "d")
 	obey := func(advice, privilege string) {
 		require.Regexp(t, advice, dbtest.ErrorOf(s.tryDiscard(t.Context())))

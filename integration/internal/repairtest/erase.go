@@ -44,7 +44,7 @@ func erasure(t *testing.T, d dbtest.Driver) {
 			reminder := mail.CopyWithContext()
 			reminder.UUID = "2"
 			delay.Message(reminder, delay.For(time.Hour))
-			return cmp.Or(dbtest.ErrorOf(welcome.Once(ctx, address, address)), box.Publish("mails", mail, reminder))
+			return cmp.Or(dbtest.ErrorOf(welcome.Once(ctx, address, address)), box.Publish("mails", mail, reminder), box.Publish("refused", mail))
 		})("signed-up/" + address)
 	}
 	for i, address := range []string{"kari@example.com", "ola@example.com"} {
@@ -57,6 +57,7 @@ func erasure(t *testing.T, d dbtest.Driver) {
 		require.NoError(t, s.SaveFailure(t.Context(), finalFailure))
 		require.NoError(t, dbtest.Claim(t, s.Backend, id).Commit(t.Context(), []*message.Message{message.NewMessage("1", []byte(address))}))
 	}
+	s.run("set-aside", "idempotency_outbox", "--topic", "refused")
 	contents, ids := erasingStatements(t, d)
 	requireOneRow := func(tables ...string) {
 		for _, table := range tables {
@@ -65,7 +66,7 @@ func erasure(t *testing.T, d dbtest.Driver) {
 	}
 
 	dbtest.ExecuteAll(t, s.Pool, contents...)
-	requireOneRow("parked", "failure", "produced_message", "outbox", "outbox_delayed", "call where request like '%example%'")
+	requireOneRow("parked", "failure", "produced_message", "outbox", "outbox_aside", "outbox_delayed", "call where request like '%example%'")
 	requireOneRow("change where position like '%example%'")
 	require.ErrorContains(t, greet("kari@example.com"), "its saved request was erased")
 	require.Equal(t, 2, calls)

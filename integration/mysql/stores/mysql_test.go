@@ -68,6 +68,11 @@ func TestDiscardTopic(t *testing.T) {
 	outboxtest.RunDiscardTopic(t, dbtest.Drivers{dbtest.MySQL})
 }
 
+func TestOutboxRepair(t *testing.T) {
+	t.Parallel()
+	outboxtest.RunRepair(t, dbtest.Drivers{dbtest.MySQL})
+}
+
 func TestPool(t *testing.T) {
 	t.Parallel()
 	pooltest.Run(t, drivers)

@@ -133,7 +133,7 @@ func (t *Tables) lockAndEdit(
 	}
 
 	statement, args := t.bindMessages(table.readLocked, msgs)
-	err := tables.QueryEach(ctx, conn, scan, t.render(table.outbox, statement), args...)
+	err := tables.QueryEach(ctx, conn, scan, table.render(t.withShardKeys(statement)), args...)
 	return locked, table.explain(err, "SELECT")
 }
 
@@ -224,18 +224,18 @@ func (t *Tables) move(
 		return errPartlyGone
 	}
 
-	statement := tables.Numbered("insert into " + insert.into + " values " + repeat(insert.row, len(msgs)))
-	_, err = conn.ExecContext(ctx, t.render(to, statement), args...)
+	statement := t.withShardKeys("insert into " + insert.into + " values " + repeat(insert.row, len(msgs)))
+	_, err = conn.ExecContext(ctx, to.render(tables.Numbered(statement)), args...)
 	return to.explain(err, "INSERT")
 }
 
-// render is [outbox.render] for the statements that depend on whether the outbox has a shard key.
-func (t *Tables) render(box outbox, statement string) string {
+// withShardKeys fills in the placeholders that depend on whether the outbox has a shard key.
+func (t *Tables) withShardKeys(statement string) string {
 	placeholders := tables.Placeholders{"ifSharded": "", "shardKeyOrNull": "null"}
 	if t.hasShardKeys() {
 		placeholders = tables.Placeholders{"ifSharded": "{arg}", "shardKeyOrNull": "shard_key"}
 	}
-	return box.render(placeholders.Expand(statement))
+	return placeholders.Expand(statement)
 }
 
 // hasShardKeys reports whether the keyspace is sharded. Unlike the store's tables, an outbox has no

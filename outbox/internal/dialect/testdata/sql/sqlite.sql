@@ -29,6 +29,12 @@ create table if not exists main.idempotency_outbox_lease (
 -- Migrate
 commit;
 
+-- Migrate
+select count(*) from main.idempotency_outbox_aside where id = 0 limit 1;
+
+-- Migrate
+select max(version) from main.idempotency_outbox_aside_version;
+
 -- New
 select file from pragma_database_list where name = 'main';
 

@@ -44,6 +44,12 @@ create table if not exists `shop`.idempotency_outbox_lease (
 insert ignore into `shop`.idempotency_outbox_lease (id, message_id, held_until) values (1, 0, utc_timestamp(6));
 
 -- Migrate
+select count(*) from `shop`.idempotency_outbox_aside where id = 0 limit 1;
+
+-- Migrate
+select table_comment from information_schema.tables where table_schema = ? and table_name = ? limit 1;
+
+-- Migrate
 show columns from `shop`.idempotency_outbox like 'size';
 
 -- Migrate

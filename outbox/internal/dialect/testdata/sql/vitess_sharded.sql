@@ -46,6 +46,18 @@ create table `shop`.idempotency_outbox_lease (
 insert into `shop`.idempotency_outbox_lease (id, message_id, held_until) values (1, 0, utc_timestamp(6));
 
 -- Migrate
+show vschema vindexes from `shop`.idempotency_outbox;
+
+-- Migrate
+show vschema vindexes from `shop`.idempotency_outbox_aside;
+
+-- Migrate
+select count(*) from `shop`.idempotency_outbox_aside where id = 0 limit 1;
+
+-- Migrate
+select table_comment from information_schema.tables where table_schema = ? and table_name = ? limit 1;
+
+-- Migrate
 show columns from `shop`.idempotency_outbox like 'size';
 
 -- Migrate

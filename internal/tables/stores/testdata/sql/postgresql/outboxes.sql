@@ -4,7 +4,8 @@
 select quote_ident(n.nspname) || '.', c.relname::text,
 	(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true,
 	has_any_column_privilege(c.oid, 'insert') is true, has_column_privilege(c.oid, m.attnum, 'update') is true,
-	exists (select from pg_attrdef d where d.adrelid = c.oid and d.adnum = t.attnum and d.adbin::text not like '%CONST %')
+	exists (select from pg_attrdef d where d.adrelid = c.oid and d.adnum = t.attnum and d.adbin::text not like '%CONST %'),
+	coalesce((select atttypid::regtype::text from pg_attribute where attrelid = c.oid and attname = 'payload'), '')
 	from pg_class c join pg_namespace n on n.oid = c.relnamespace
 	join pg_attribute o on o.attrelid = c.oid and o.attname = 'offset'
 	join pg_attribute m on m.attrelid = c.oid and m.attname = 'metadata'
@@ -13,7 +14,7 @@ select quote_ident(n.nspname) || '.', c.relname::text,
 	quote_ident(n.nspname) || '.' = $1 or not exists (select from pg_class where relnamespace = n.oid and relname = 'idempotency_claim')
 	)
 	union all select quote_ident(n.nspname) || '.', c.relname::text,
-	(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true, false, false, false
+	(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true, false, false, false, ''
 	from pg_class c join pg_namespace n on n.oid = c.relnamespace
 	join pg_attribute d on d.attrelid = c.oid and d.attname = 'due_at'
 	where c.relname like 'idempotency%outbox_delayed' and c.relkind in ('r', 'p');
@@ -34,9 +35,12 @@ commit;
 -- List
 select "offset", to_json(created_at at time zone 'UTC') from shop.idempotency_outbox order by "offset" limit $1;
 
+-- List
+select id from shop.idempotency_outbox_aside order by id limit $1;
+
 -- Message
 select "offset", to_json(created_at at time zone 'UTC'), payload, hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0)
-	from shop.idempotency_outbox where "offset" >= $1 and "offset" <= $2 order by "offset" limit 1;
+	from shop.idempotency_outbox where "offset" > $1 and "offset" <= $2 order by 1 limit 1;
 
 -- Discard
 select set_config('lock_timeout', '5s', true), set_config('enable_seqscan', 'off', true),

@@ -9,8 +9,11 @@ select id from main.idempotency_outbox where envelope is not null order by id de
 -- List
 select id, created_at from main.idempotency_outbox order by id limit $1;
 
+-- List
+select id from main.idempotency_outbox_aside order by id limit $1;
+
 -- Message
-select id, created_at, envelope, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0) from main.idempotency_outbox where id >= $1 and id <= $2 order by id limit 1;
+select id, created_at, envelope, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0) from main.idempotency_outbox where id > $1 and id <= $2 order by id limit 1;
 
 -- Discard
 pragma main.synchronous = full; pragma query_only = off; begin immediate; savepoint idempotency_claim;
