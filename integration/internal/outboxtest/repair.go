@@ -201,7 +201,7 @@ func testKeepsATopicInOrder(t *testing.T, s *topicService) {
 
 // A failed statement rolls the transaction back, just as killing the command does.
 func testLosesNothingToAFailure(t *testing.T, s *topicService) {
-	const writes = `(?s)(delete|insert into|update) .*idempotency_outbox|for update|advisory`
+	const writes = `(?s)(delete|insert into|update) .*\.idempotency_outbox|for update|advisory`
 	s.publish(t, goneTopic, "a1")
 	number := s.first(t)
 
