@@ -3,6 +3,7 @@ package outboxes
 import (
 	"errors"
 	"fmt"
+	"regexp"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
@@ -15,6 +16,9 @@ const (
 	mySQLNoColumn             = 1054
 	mySQLColumnDenied         = 1143
 )
+
+// notInVSchema matches the error for a table that vtgate doesn't know, which has no code of its own.
+var notInVSchema = regexp.MustCompile(`table idempotency_\w+ not found`)
 
 // isRuledOutBy reports whether a failed read shows that the table isn't one of the store's outboxes
 // after all.
@@ -45,7 +49,8 @@ func isMissing(err error) bool {
 	}
 
 	code, _ := drivers.MySQLCode(err)
-	return code == sqlstate.NoTable || code == sqlstate.NoDatabase || code == mySQLNoColumn
+	return code == sqlstate.NoTable || code == sqlstate.NoDatabase || code == mySQLNoColumn ||
+		err != nil && notInVSchema.MatchString(err.Error())
 }
 
 // isDenied reports whether err means that the role lacks a privilege.

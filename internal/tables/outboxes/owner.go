@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
-	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
@@ -30,10 +29,7 @@ const (
 // same. Without a usable audit log, Owner returns [ErrNoFailureTable].
 func (w FailureWriter) Owner(ctx context.Context, s Session, candidate []string) ([]string, error) {
 	owner, err := w.readOrInsertOwner(ctx, s, candidate[max(0, len(candidate)-maxOwnerNames):])
-
-	// Vitess has no specific error code for a table that's missing from its VSchema.
-	isNotInVSchema := err != nil && strings.Contains(err.Error(), "table "+failureTable+" not found")
-	if isMissing(err) || isDenied(err) || isNotInVSchema {
+	if isMissing(err) || isDenied(err) {
 		return nil, ErrNoFailureTable
 	}
 	return owner, err
