@@ -81,6 +81,26 @@ func TestProductionExample(t *testing.T) {
 	require.ElementsMatch(t, []string{"O-1", "O-2", "O-2", "O-3", "O-4", "O-5"}, s.announcedOrders())
 }
 
+func TestRefusedLabelHoldsBackOnlyItsOrder(t *testing.T) {
+	t.Parallel()
+	s := newServiceFrom(t, productionExample)
+	admin, err := sarama.NewClusterAdminFromClient(s.client)
+	require.NoError(t, err)
+	topic, maxBytes := s.name+"labels", "2000"
+	require.NoError(t, admin.AlterConfig(sarama.TopicResource, topic, map[string]*string{"max.message.bytes": &maxBytes}, false))
+	process := s.build().start(s.env)
+
+	s.sendEvent("O-1/placed", `{"Address": "`+strings.Repeat("Long Street ", 500)+`"}`)
+	s.sendEvent("O-1/moved", validOrder)
+	await.Value(t, "O-1/moved O-1/placed", s.query(shippingLabels))
+	s.sendEvent("O-2/placed", validOrder)
+	await.Value(t, "O-1/moved O-1/placed O-2/placed", s.query(shippingLabels))
+
+	await.Value(t, "2", s.query("select count(*)::text from idempotency_outbox"))
+	require.Equal(t, []string{"O-2"}, s.announcedOrders())
+	process.stop()
+}
+
 func TestSendCommandFeedsTheProductionExample(t *testing.T) {
 	t.Parallel()
 	s := newServiceFrom(t, productionExample)

@@ -80,12 +80,13 @@ func run() error {
 	router := message.NewDefaultRouter(logger)
 	idem.Install(router)
 
-	// 3. Publish through the outbox.
+	// 3. Publish through the outbox. A message that Kafka refuses holds back only its own order.
 	brokerPublisher, err := newKafkaPublisher(brokers, logger)
 	if err != nil {
 		return fmt.Errorf("connect to KAFKA_BROKERS: %w", err)
 	}
-	publisher, err := outbox.OpenPublisher(ctx, stdlib.OpenDBFromPool(pool), brokerPublisher)
+	perOrder := outbox.WithKey(func(_ string, msg *message.Message) string { return msg.Metadata.Get("order_id") })
+	publisher, err := outbox.OpenPublisher(ctx, stdlib.OpenDBFromPool(pool), brokerPublisher, perOrder)
 	if err != nil {
 		return err
 	}
