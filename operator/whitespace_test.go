@@ -15,7 +15,7 @@ func TestCommandsPointOutWhitespaceInEachID(t *testing.T) {
 
 	for _, line := range []string{
 		"event ID", "parked ID", "group ID ID", "changes ID", "outbox ID ID", "pause ID", "resume ID",
-		"forget ID " + since, "forget ID ID", "skip ID ID", "retry ID ID", "retry-group ID ID", "retry-all ID",
+		"forget ID " + since, "forget ID ID", "skip ID ID", "retry ID ID", "retry-group ID ID", "retry-all ID", "run-first ID ID",
 		"correct --yes ID ID -", "discard ID ID", "discard-parked ID ID", "discard-group ID ID", "discard-key ID ID",
 		"discard-outbox ID ID", "dismiss ID ID", "dismiss-group ID ID", "executed ID ID {}", "not-executed ID ID",
 	} {

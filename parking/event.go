@@ -107,7 +107,7 @@ type Query struct {
 	Search string
 
 	// SameKeyAs selects the event with this [Event.ID], along with the events queued under the same
-	// ordering key.
+	// ordering key, in the order in which they'll run.
 	SameKeyAs int64
 
 	// After selects events with a greater [Event.ID]. Use it for pagination, or with SameKeyAs to

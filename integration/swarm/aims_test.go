@@ -142,5 +142,5 @@ func playAimed(t *testing.T, seeds uint64, aim string) {
 	t.Helper()
 	// Pauses and delays make a seed longer, and a discard or a final failure takes events away from the rule. Statement rollback
 	// and a careless handler change the round trips that some seeds aim at.
-	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= delays= discard-key= discard-topic= statement-rollback= final-failure= "+noCarelessness+aim, new(pairs))
+	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= delays= discard-key= run-first= discard-topic= statement-rollback= final-failure= "+noCarelessness+aim, new(pairs))
 }

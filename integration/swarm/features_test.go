@@ -177,6 +177,9 @@ var (
 	purge       = toggle("purge").onlyIf(having(retention))
 	pauses      = choice("pause", off, "on", "on", "on").onlyIf(having(withPause))
 
+	// The checks of discard-key take the order of a queue from its numbers, which run-first upsets.
+	runFirst = toggle("run-first").onlyIf(func(s setup) bool { return s.has(parks) && !s.has(discardKey) })
+
 	// The handler also publishes to a topic that the broker refuses.
 	discardTopic = choice("discard-topic", off, off, "on").onlyIf(having(usesOutbox))
 )

@@ -75,6 +75,7 @@ const (
 	stuck     kind = "person sees it stuck"
 	dropped   kind = "person has discarded or skipped"
 	corrected kind = "person has corrected"
+	ranFirst  kind = "person has moved it to the front"
 	replayed  kind = "person replays the dead letter"
 	// paused lasts from the command pause until the resume. Its detail is the handler.
 	paused       kind = "person has paused and resumed"

@@ -3,6 +3,7 @@ package swarm
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -84,6 +85,19 @@ func (p *person) act(action *feature) {
 	}
 	if hasActed {
 		p.use(action)
+	}
+}
+
+// runFirst moves a waiting event to the front of its queue.
+func (p *person) runFirst(*feature) {
+	waiting := slices.DeleteFunc(p.parkedEvents(), func(e parking.Event) bool { return e.State != parking.Behind })
+	if len(waiting) == 0 {
+		return
+	}
+	e := waiting[p.below(runFirst, len(waiting))]
+	if p.command(subjectOf(e), "run-first", e.SubscriberID, fmt.Sprint("+", e.ID)) {
+		p.note(p.name, ranFirst, subjectOf(e), "")
+		p.use(runFirst)
 	}
 }
 

@@ -109,7 +109,7 @@ var eventRules = map[string]func(c *course) bool{
 	},
 	"Only a twin is a conflict": func(c *course) bool { return c.hasTwin() || !c.hasFailedWith(idempotency.ErrConflict) },
 	"A twin does not overtake its parked original": func(c *course) bool {
-		return !c.isDone() || c.effects[0].payload != twin || !c.has(parks) || !c.keepsOrder() || c.saw(dropped, c.subject)
+		return !c.isDone() || c.effects[0].payload != twin || !c.has(parks) || !c.keepsOrder() || c.saw(dropped, c.subject) || c.saw(ranFirst, c.subject)
 	},
 
 	"Only a person drops an event": func(c *course) bool { return !c.isDropped || c.saw(dropped, c.subject) || c.age > retentionPeriod },

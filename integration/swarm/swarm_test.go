@@ -84,7 +84,7 @@ func TestSwarm(t *testing.T) {
 
 // In this seed, SQLite is so busy that deleting a half-done event's claim outlasts the ack deadline.
 func TestSlowWithdrawal(t *testing.T) {
-	require.Contains(t, playInChild(t, 555157326, "store=sqlite final-failure= statement-rollback= "+noCarelessness), "early-commits=on")
+	require.Contains(t, playInChild(t, 555157326, "store=sqlite final-failure= statement-rollback= run-first= "+noCarelessness), "early-commits=on")
 }
 
 // playAll gives each seed a process, so that a panic, a leak or a hang belongs to one seed.
@@ -195,7 +195,7 @@ func (p *pairs) checkRepairs(t *testing.T, first, seeds uint64, wanted string) {
 	t.Helper()
 	for pair, many := range map[[2]string]int{
 		{"store=sqlite", "pause=on"}: 5, {"server=kafka", "pause=on"}: 5, {"server=rabbitmq", "pause=on"}: 5, {"parking=ordered", "discard-key=on"}: 12,
-		{"final-failure=on", "permanent-errors=on"}: 30,
+		{"final-failure=on", "permanent-errors=on"}: 30, {"parking=ordered", "run-first=on"}: 12,
 	} {
 		drawn := 0
 		for seed := first; seed < first+seeds; seed++ {

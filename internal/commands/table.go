@@ -188,6 +188,14 @@ need to fix its data first.`,
 			example: "retry-all shipping.create-label",
 		},
 		{
+			usage: "run-first SUBSCRIBER ID", flags: "--yes", Run: Operator.Change,
+			summary: "run a parked event before the events that it's waiting behind",
+			details: `Move a parked event ahead of the others with its ordering key, and ask a running instance to run it.
+If it succeeds, the others follow in their current order, including one that needs attention. If it
+fails, they wait behind it. ID is the event ID or the parked event's number.`,
+			example: "run-first shipping.create-label order-placed/O-104",
+		},
+		{
 			usage: "correct SUBSCRIBER ID FILE", flags: "--exact --yes --no-payloads", Run: Operator.Correct,
 			summary: "retry a parked event with the payload in FILE; to read stdin, pass - and --yes",
 			details: `Replace a parked event's payload with the contents of FILE, and retry the event. Only this handler

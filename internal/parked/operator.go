@@ -38,6 +38,10 @@ type Operator interface {
 	// waiting behind another.
 	Correct(ctx context.Context, c Correction) error
 
+	// RunFirst moves a waiting event to the front of its queue, and makes it due. headID is the row
+	// that the operator saw there. That event waits next in line, and is retried when its turn comes.
+	RunFirst(ctx context.Context, id, headID int64) error
+
 	// Errors returns up to limit distinct errors of the events that a [Group.Token] selects.
 	Errors(ctx context.Context, token string, limit int) (Errors, error)
 

@@ -45,19 +45,25 @@ var (
 )
 
 func (t *Table) list(ctx context.Context, where listFilter, limit int) ([]parked.Summary, error) {
-	query := selectSummaries + where.condition + " order by id limit ?"
+	query := selectSummaries + where.condition + " order by " + where.order + " limit ?"
 	args := slices.Concat([]any{maxTextBytes, maxTextBytes}, where.args, []any{pageSize(limit)})
 	return queryForOperator(ctx, t, scanSummary, query, args...)
 }
 
-// listFilter is the WHERE clause for a [parked.Query].
+// listFilter is the WHERE and ORDER BY clauses for a [parked.Query].
 type listFilter struct {
 	condition string
+	order     string
 	args      []any
 }
 
 func newListFilter(q parked.Query) listFilter {
-	filter := listFilter{condition: "id > ?", args: []any{q.After}}
+	filter := listFilter{condition: "id > ?", order: "id", args: []any{q.After}}
+	if q.SameKeyAs != 0 {
+		// [Table.RunFirst] can put a queue out of ID order. The ID still serves if After is gone.
+		const isBehind = "coalesce(place > (select place from {schema}idempotency_parked where id = ?), id > ?)"
+		filter = listFilter{condition: isBehind, order: "place", args: []any{q.After, q.After}}
+	}
 	if q.ID != 0 {
 		filter.and("id = ?", q.ID)
 	}

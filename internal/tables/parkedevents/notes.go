@@ -3,6 +3,7 @@ package parkedevents
 import (
 	"encoding/base64"
 	"encoding/json"
+	"strconv"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
@@ -15,15 +16,28 @@ func decodeNotes(encoded []byte) parked.Notes {
 	return notes
 }
 
-// withCorrection returns the encoded notes with [parked.Notes.Correction] set to payload. It keeps
-// all other fields, including any that only a later release knows.
-func withCorrection(notes, payload []byte) []byte {
+// withOvertaken returns the encoded notes with a field that makes them differ from every earlier
+// version. Nothing reads the field, and it doesn't count toward the event's size.
+func withOvertaken(notes []byte, revision int64) []byte {
+	fields := decodeFields(notes)
+	fields["overtaken"] = strconv.AppendInt(nil, revision, 10)
+	encoded, _ := json.Marshal(fields) // can't fail for values that were just decoded
+	return encoded
+}
+
+func decodeFields(notes []byte) map[string]json.RawMessage {
 	var fields map[string]json.RawMessage
 	_ = json.Unmarshal(notes, &fields) // unreadable notes aren't worth keeping
 	if fields == nil {
 		fields = make(map[string]json.RawMessage)
 	}
+	return fields
+}
 
+// withCorrection returns the encoded notes with [parked.Notes.Correction] set to payload. It keeps
+// all other fields, including any that only a later release knows.
+func withCorrection(notes, payload []byte) []byte {
+	fields := decodeFields(notes)
 	delete(fields, "correction")
 	others, _ := json.Marshal(fields) // can't fail for values that were just decoded
 

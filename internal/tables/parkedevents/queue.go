@@ -57,8 +57,7 @@ func (tx nameTx) deleteRows(ctx context.Context, rows []row) (map[string]*row, e
 }
 
 // shrinkQueue updates the head of a queue after rows were removed from it. There must be at least
-// one row, and the rows must be in queue order. It returns the head, or nil if the queue is now
-// empty.
+// one row. It returns the head, or nil if the queue is now empty.
 func (tx nameTx) shrinkQueue(ctx context.Context, removed ...row) (*row, error) {
 	// Only the head carries totals. If it was removed, delta is what's left of the queue, and the
 	// new head starts from zero. Otherwise delta is negative, and reduces the head's totals.

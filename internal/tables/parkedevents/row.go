@@ -25,7 +25,7 @@ type row struct {
 	queueHash string
 
 	// position (the column "place") orders the queue. It's the name's revision when the event was
-	// parked.
+	// parked, unless [Table.RunFirst] has moved the event.
 	position int64
 
 	// queueTotal is the usage of the whole queue if this row is its head, and zero if the row is

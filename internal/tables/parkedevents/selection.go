@@ -1,6 +1,7 @@
 package parkedevents
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -16,6 +17,10 @@ import (
 // maxActionBatch limits how many events one transaction retries or discards, because consumers wait
 // for the name's lock in the meantime.
 const maxActionBatch = 200
+
+// isHalfDone matches an event whose handler committed part of its work. It takes
+// [fault.HalfDoneText] and looks for it in the stored error, so that text must not change.
+const isHalfDone = "despite_claim and {bytesContain error}"
 
 // eventSet is a set of events, all with the same name, that are to be retried or discarded.
 type eventSet struct {
@@ -56,9 +61,8 @@ func (t *Table) resolveSelection(ctx context.Context, s parked.Selection) ([]eve
 
 	case s.Name != "":
 		// Leave out events whose handler committed part of its work, since their writes need
-		// repairing first. They're recognized by [fault.HalfDoneText] in the stored error, so that
-		// text must not change. It binds to the parameter inside {bytesContain}.
-		const isNotHalfDone = "not (despite_claim and {bytesContain error})"
+		// repairing first.
+		const isNotHalfDone = "not (" + isHalfDone + ")"
 		const anyRevision = math.MaxInt64
 		return t.resolveHeads(ctx, s.Name, anyRevision, isNotHalfDone, []byte(fault.HalfDoneText))
 
@@ -85,28 +89,30 @@ func (t *Table) resolveHeads(
 
 // resolveIDs groups the events with the given IDs by name.
 func (t *Table) resolveIDs(ctx context.Context, ids []int64) ([]eventSet, error) {
-	// Start with the newest events. Otherwise, discarding one batch would unblock events that the
-	// next batch is about to discard.
-	newestFirst := slices.Compact(slices.Sorted(slices.Values(ids)))
-	slices.Reverse(newestFirst)
-
 	scan := func(rows *sql.Rows, r *row) error {
-		return rows.Scan(&r.id, &r.name)
+		return rows.Scan(&r.id, &r.name, &r.position)
 	}
 
-	idsByName := make(map[string][]int64)
-	for batch := range slices.Chunk(newestFirst, maxActionBatch) {
+	var found []row
+	distinct := slices.Compact(slices.Sorted(slices.Values(ids)))
+	for batch := range slices.Chunk(distinct, maxActionBatch) {
 		list, args := inList(batch)
-		query := t.expand("select id, name from {schema}idempotency_parked {usePrimaryKey} where id in " + list +
-			" order by id desc {noLimit}")
+		query := t.expand("select id, name, place from {schema}idempotency_parked {usePrimaryKey} where id in " + list +
+			" {noLimit}")
 		rows, err := queryPool(ctx, t, scan, query, args...)
 		if err != nil {
 			return nil, err
 		}
+		found = append(found, rows...)
+	}
 
-		for _, r := range rows {
-			idsByName[r.name] = append(idsByName[r.name], r.id)
-		}
+	// Start at the back of each queue. Otherwise, discarding one batch would unblock events that the
+	// next batch is about to discard.
+	slices.SortFunc(found, func(a, b row) int { return cmp.Compare(b.position, a.position) })
+
+	idsByName := make(map[string][]int64)
+	for _, r := range found {
+		idsByName[r.name] = append(idsByName[r.name], r.id)
 	}
 
 	var sets []eventSet

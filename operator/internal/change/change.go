@@ -262,6 +262,9 @@ type Target struct {
 	Correction *Correction
 	KeyQueue   *KeyQueue
 
+	// overtaken has the numbers of the events that Parked would run ahead of, in their order.
+	overtaken []int64
+
 	// IsSkip is true if the target is an event that has no claim yet. If that event is parked,
 	// Parked is set too.
 	IsSkip bool
@@ -279,7 +282,7 @@ type Target struct {
 // Version identifies the target's current state, like an ETag. For a set of events, it's a token
 // that selects the current members. It's never empty.
 func (t *Target) Version() string {
-	// KeyQueue and Correction must come before Parked, which is set along with them.
+	// KeyQueue, Correction and overtaken must come before Parked, which is set along with them.
 	switch {
 	case t.ParkedGroup != nil:
 		return t.ParkedGroup.Token
@@ -297,6 +300,8 @@ func (t *Target) Version() string {
 		return digestValues(t.Call.BegunAt.UnixNano(), t.Call.Attempts, string(t.Call.Answer))
 	case t.Correction != nil:
 		return digest(t.Correction.Before)
+	case len(t.overtaken) > 0:
+		return digestValues(digestParked(t.Parked), t.overtaken)
 	case t.Parked != nil:
 		return digestParked(t.Parked)
 	case t.OutboxMessage != nil:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/hex"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -82,10 +83,10 @@ func failuresCoveredBy(token string, g report.FailureGroup) []report.Failure {
 // KeyQueue is a parked event and all the events with the same ordering key that are waiting behind
 // it.
 type KeyQueue struct {
-	// ids is in ascending order, starting with the event itself.
+	// ids is in queue order, starting with the event itself.
 	ids []int64
 
-	// Token has the format described at [Change.checkToken]. Its cutoff is the last ID, since
+	// Token has the format described at [Change.checkToken]. Its cutoff is the highest ID, since
 	// any event that is parked later gets a higher one.
 	Token string
 }
@@ -101,7 +102,7 @@ func ReadKeyQueue(ctx context.Context, table backend.ParkingTable, first *report
 		// error of an empty page is returned.
 		behind, err := table.List(ctx, parking.Query{SameKeyAs: first.ID, After: last, Limit: report.MaxParked})
 		if len(behind) == 0 {
-			token := formatToken("key", strconv.FormatInt(last, 10), digestParked(first))
+			token := formatToken("key", strconv.FormatInt(slices.Max(ids), 10), digestParked(first))
 			return &KeyQueue{ids: ids, Token: token}, err
 		}
 
