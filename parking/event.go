@@ -107,11 +107,11 @@ type Query struct {
 	Search string
 
 	// SameKeyAs selects the event with this [Event.ID], along with the events queued under the same
-	// ordering key.
+	// ordering key, in the order in which they'll run.
 	SameKeyAs int64
 
-	// After selects events with a greater [Event.ID]. Use it for pagination, or with SameKeyAs to
-	// list the events waiting behind an event.
+	// After selects events with a greater [Event.ID]. Use it for pagination. With SameKeyAs, it
+	// selects the events that are waiting behind that event instead.
 	After int64
 
 	// Limit is the maximum number of results. It defaults to 100 and is capped at 1,000.
