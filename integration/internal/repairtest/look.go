@@ -58,6 +58,7 @@ func blockedOutbox(t *testing.T, d dbtest.Driver) {
 	s.confirm("do=discard-outbox&of=idempotency_outbox&id=" + large)
 
 	s.requireShown("large", "ann discarded the message from the outbox", "for topic labels")
+	s.requireShown("arg", "large")
 	for _, wrong := range [][2]string{{"idempotency_outbox", large}, {"idempotency_outbox", "0"}, {"idempotency_outbox", ""}, {"seen", first()}} {
 		require.ErrorContains(t, dbtest.ErrorOf(s.try("", "discard-outbox", "--yes", wrong[0], wrong[1])), "no match was found")
 	}

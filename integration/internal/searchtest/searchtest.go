@@ -27,6 +27,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	t.Helper()
 	drivers.Run(t, dbtest.Scenarios{
 		"TextIsPlainBytes": textIsPlainBytes, "WholeWordsComeFirst": wholeWordsComeFirst, "Subscribers": subscribers,
+		"AuditLog": auditLog,
 	})
 	drivers.Only("PostgreSQL-pgx MySQL modernc").Run(t, dbtest.Scenarios{"SinceIsTrue": sinceIsTrue})
 	drivers.Only("PostgreSQL MySQL modernc").Run(t, dbtest.Scenarios{"LockedTable": lockedTable})
@@ -165,6 +166,28 @@ func subscribers(t *testing.T, d dbtest.Driver) {
 
 	require.NoError(t, err)
 	require.Equal(t, []string{"billing", "shipping"}, ids)
+}
+
+// auditLog has more records than a batch, and so many for one event that they could crowd out the rest.
+func auditLog(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	subjects := []string{"'sent/O-104', ''", "'idempotency: outbox O-104', ''", "'sent/o-104', ''"}
+	db.insert(t, "idempotency_change (event_id, subscriber_id, id, changed_at, changed_by, action, position)", 1200, func(i int) string {
+		subject := "'paid/O-104', 'shipping'"
+		if i < len(subjects) {
+			subject = subjects[i]
+		}
+		return fmt.Sprintf("%s, '%d', %s, 'ann', 'retry', ''", subject, i, db.at(i))
+	})
+
+	got, err := db.search.Changes(t.Context(), "O-104", 3)
+
+	require.NoError(t, err)
+	require.True(t, got.IsComplete && !got.HasMore)
+	require.Len(t, got.Found, 2)
+	require.Equal(t, idempotency.Key{SubscriberID: "shipping", EventID: "paid/O-104"}, got.Found[0].Key)
+	require.True(t, got.Found[0].ChangedAt.Equal(timeOf(1199)))
+	require.Equal(t, idempotency.Key{EventID: "sent/O-104"}, got.Found[1].Key)
 }
 
 const claimColumns = "idempotency_claim (subscriber_id, event_id, topic, claimed_at)"

@@ -20,8 +20,8 @@ const (
 const afterAllGroups = "\xff"
 
 // index describes a database index on two columns, a group and a position within that group. For
-// claims, they're the subscriber ID and the time of the claim. For calls, they're the call's name
-// and its operation key.
+// claims and audit records, they're the subscriber ID and the time. For calls, they're the call's
+// name and its operation key.
 type index struct {
 	// See [Statements] for the arguments and results of these queries.
 	groupsQuery  string

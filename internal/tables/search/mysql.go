@@ -8,8 +8,9 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 // text.
 func mySQLStatements(fill tables.Filler) Statements {
 	const (
-		fromClaims = ` from {schema}idempotency_claim c force index (idempotency_claim_age) `
-		fromCalls  = ` from {schema}idempotency_call force index (primary) `
+		fromClaims  = ` from {schema}idempotency_claim c force index (idempotency_claim_age) `
+		fromChanges = ` from {schema}idempotency_change force index (idempotency_change_age) `
+		fromCalls   = ` from {schema}idempotency_call force index (primary) `
 	)
 
 	return Statements{
@@ -34,5 +35,14 @@ func mySQLStatements(fill tables.Filler) Statements {
 
 		callMatches: fill(`{selectWithin $5} call_key, concat(begun_at), answer is not null` + fromCalls + `where name = $1
 			and call_key > $2 and call_key <= $3 and instr(call_key, $4) > 0`),
+
+		changeSubscribers: fill(`{selectWithin $2} subscriber_id, concat(changed_at)` + fromChanges + `where subscriber_id < $1
+			order by subscriber_id desc, changed_at desc limit 1`),
+
+		changeBound: fill(`{selectWithin $4} concat(changed_at)` + fromChanges + `where subscriber_id = $1
+			and changed_at < cast($2 as datetime(6)) order by changed_at desc limit 1 offset $3`),
+
+		changeMatches: fill(`{selectWithin $5} event_id, concat(changed_at)` + fromChanges + `where subscriber_id = $1
+			and changed_at > cast($2 as datetime(6)) and changed_at <= cast($3 as datetime(6)) and instr(event_id, $4) > 0 and ` + isChange),
 	}
 }

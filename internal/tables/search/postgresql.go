@@ -11,6 +11,13 @@ const (
 				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
 			)`
 
+	// pgChangeSubscribers does the same in the audit log.
+	pgChangeSubscribers = `with recursive subscriber (id) as (
+				select min(subscriber_id) from {schema}idempotency_change
+				union all
+				select (select min(c.subscriber_id) from {schema}idempotency_change c where c.subscriber_id > s.id) from subscriber s where s.id is not null
+			)`
+
 	// pgCallNames does the same for the names of calls.
 	pgCallNames = `with recursive names (name) as (
 				select min(name) from {schema}idempotency_call
@@ -44,5 +51,17 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 
 		callMatches: fill(`select key, to_json(begun_at), answer is not null from {schema}idempotency_call
 			where name = $1 and key > $2 and key <= $3 and position($4::bytea in textsend(key)) > 0 order by key desc`),
+
+		changeSubscribers: fill(pgChangeSubscribers + `
+			select s.id, to_json((select c.changed_at from {schema}idempotency_change c where c.subscriber_id = s.id order by c.changed_at desc limit 1))
+			from subscriber s where s.id is not null`),
+
+		changeBound: fill(`select to_json(changed_at) from (
+				select changed_at from {schema}idempotency_change where subscriber_id = $1 and changed_at < $2 order by changed_at desc limit 1 offset $3
+			) bound`),
+
+		changeMatches: fill(`select event_id, to_json(changed_at) from {schema}idempotency_change
+			where subscriber_id = $1 and changed_at > $2 and changed_at <= $3 and position($4::bytea in textsend(event_id)) > 0
+			and ` + isChange + ` order by changed_at desc`),
 	}
 }

@@ -14,7 +14,7 @@ const (
 	rankSubstring
 )
 
-// Match is a [Claim] or a [Call].
+// Match is a [Claim], a [Call] or a [Change].
 type Match interface {
 	sortKey() sortKey
 }
@@ -32,6 +32,10 @@ func (c Claim) sortKey() sortKey {
 
 func (c Call) sortKey() sortKey {
 	return sortKey{id: c.Key, group: c.Name, time: c.BegunAt}
+}
+
+func (c Change) sortKey() sortKey {
+	return sortKey{id: c.EventID, group: c.SubscriberID, time: c.ChangedAt}
 }
 
 // compareMatches orders the matches for text by rank, and then from newest to oldest. The ID and

@@ -44,6 +44,16 @@ func (r *Result[T]) add(text string, limit int, match T) {
 	i, _ := slices.BinarySearchFunc(r.Found, match, func(a, b T) int {
 		return compareMatches(a.sortKey(), b.sortKey(), text)
 	})
+
+	// An event can have many audit records, of which only the newest is kept.
+	key := match.sortKey()
+	isSameEvent := func(other T) bool { return other.sortKey().id == key.id && other.sortKey().group == key.group }
+	if i < limit {
+		if slices.ContainsFunc(r.Found[:i], isSameEvent) {
+			return
+		}
+		r.Found = slices.DeleteFunc(r.Found, isSameEvent)
+	}
 	r.Found = slices.Insert(r.Found, i, match)
 
 	if len(r.Found) > limit {

@@ -1,4 +1,4 @@
-// Package search finds claims and calls by a substring of their ID.
+// Package search finds claims, calls and audit records by a substring of their ID.
 //
 // A dedicated index would slow down every event. Instead, a search scans the existing indexes in
 // batches until it runs out of time, and reports how far it got.
@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 )
 
 // These sort before every claim time and every operation key; see [index.floor].
@@ -34,6 +35,12 @@ type Call struct {
 	idempotency.CallID
 	BegunAt    time.Time
 	IsAnswered bool
+}
+
+// Change is an audit record. Its SubscriberID is empty for a call or an outbox message.
+type Change struct {
+	idempotency.Key
+	ChangedAt time.Time
 }
 
 // Searcher searches the tables of one database. It is safe for concurrent use.
@@ -97,6 +104,29 @@ func (s *Searcher) Calls(ctx context.Context, text string, limit int) (Result[Ca
 	return result, tables.WrapError("search calls", err)
 }
 
+// Changes is like [Searcher.Claims], but searches the audit log, and returns one record for each
+// event and subscriber. A role without access to the log reads it as empty.
+func (s *Searcher) Changes(ctx context.Context, text string, limit int) (Result[Change], error) {
+	walk := indexWalk[Change]{
+		index: index{
+			groupsQuery:  s.changeSubscribers,
+			boundQuery:   s.changeBound,
+			matchesQuery: s.changeMatches,
+			floor:        beforeAllClaims,
+			isByTime:     true,
+		},
+		scanMatch: scanChange,
+		text:      text,
+		limit:     limit,
+	}
+
+	result, err := walk.run(ctx, s.tables)
+	if audit.IsDenied(err) {
+		return Result[Change]{IsComplete: true}, nil
+	}
+	return result, tables.WrapError("search audit log", err)
+}
+
 // Subscribers returns the sorted IDs of the subscribers that consume a topic, judging by each
 // subscriber's newest claims (see [topicSampleSize]). Claims for discarded events don't count. If a
 // shard is down, Subscribers returns the other shards' IDs along with an error.
@@ -134,6 +164,12 @@ func scanCall(name string, rows *sql.Rows) (Call, error) {
 	call := Call{CallID: idempotency.CallID{Name: name}}
 	err := rows.Scan(&call.Key, tables.Timestamp{To: &call.BegunAt}, &call.IsAnswered)
 	return call, err
+}
+
+func scanChange(subscriberID string, rows *sql.Rows) (Change, error) {
+	change := Change{Key: idempotency.Key{SubscriberID: subscriberID}}
+	err := rows.Scan(&change.EventID, tables.Timestamp{To: &change.ChangedAt})
+	return change, err
 }
 
 // recentTopics returns the topics of a subscriber's newest claims. After an error, it returns the

@@ -11,6 +11,13 @@ const (
 				select (select min(c.subscriber_id) from main.idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
 			)`
 
+	// sqliteChangeSubscribers does the same in the audit log.
+	sqliteChangeSubscribers = `with recursive subscriber (id) as (
+				select min(subscriber_id) from main.idempotency_change
+				union all
+				select (select min(c.subscriber_id) from main.idempotency_change c where c.subscriber_id > s.id) from subscriber s where s.id is not null
+			)`
+
 	// sqliteCallNames does the same for the names of calls.
 	sqliteCallNames = `with recursive names (name) as (
 				select min(name) from main.idempotency_call
@@ -43,5 +50,13 @@ func sqliteStatements(tables.Filler) Statements {
 
 		callMatches: `select key, begun_at, answer is not null from main.idempotency_call
 			where name = $1 and key > $2 and key <= $3 and instr(cast(key as blob), $4) > 0`,
+
+		changeSubscribers: sqliteChangeSubscribers + `
+			select s.id, (select max(c.changed_at) from main.idempotency_change c where c.subscriber_id = s.id) from subscriber s where s.id is not null`,
+
+		changeBound: `select changed_at from main.idempotency_change where subscriber_id = $1 and changed_at < $2 order by changed_at desc limit 1 offset $3`,
+
+		changeMatches: `select event_id, changed_at from main.idempotency_change indexed by idempotency_change_age
+			where subscriber_id = $1 and changed_at > $2 and changed_at <= $3 and instr(cast(event_id as blob), $4) > 0 and ` + isChange,
 	}
 }

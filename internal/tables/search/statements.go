@@ -5,6 +5,9 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 // topicSampleSize is the number of claims whose topics [Statements.newestTopics] returns.
 const topicSampleSize = "20"
 
+// isChange leaves out the rows that package outboxes keeps in the audit log's table.
+const isChange = `substr(event_id, 1, 13) <> 'idempotency: '`
+
 // Statements holds the search queries for one dialect. Each one needs a budget in
 // integration/internal/costtest. See [index] for what groups and positions are.
 //
@@ -24,6 +27,11 @@ type Statements struct {
 	// lower bound, an inclusive upper bound and the bytes to look for.
 	claimMatches string
 	callMatches  string
+
+	// These are subscribers, claimBound and claimMatches for the audit log.
+	changeSubscribers string
+	changeBound       string
+	changeMatches     string
 
 	// newestTopics returns the topics of a subscriber's newest claims. It takes the subscriber ID
 	// and a LIKE pattern for topics to exclude.

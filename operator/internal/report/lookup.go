@@ -227,8 +227,8 @@ type Result struct {
 	// Unfinished lists the handlers on the event's topic that have no trace of the event.
 	Unfinished []string
 
-	// Matches has the claims and calls whose IDs contain Text. It's nil if there is nothing to say
-	// about them.
+	// Matches has the claims, calls and audit records whose IDs contain Text. It's nil if there is
+	// nothing to say about them.
 	Matches *PartialMatches
 
 	// Lists has related items, such as a group's members or the problems that mention Text.

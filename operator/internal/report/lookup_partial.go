@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// maxMatches is how many claims, and how many calls, a search lists.
+	// maxMatches is how many claims, calls and audit records a search lists of each.
 	maxMatches = 50
 
 	// quickScanTimeout bounds the scan when there is already an exact match, which is usually all
@@ -23,16 +23,17 @@ const (
 	quickScanTimeout = 500 * time.Millisecond
 )
 
-// PartialMatches holds the claims and calls whose IDs contain a search text. No index helps with
-// such a search, so it scans the tables from newest to oldest until time runs out.
+// PartialMatches holds the claims, calls and audit records whose IDs contain a search text. No index
+// helps with such a search, so it scans the tables from newest to oldest until time runs out.
 type PartialMatches struct {
-	Claims search.Result[search.Claim]
-	Calls  search.Result[search.Call]
+	Claims  search.Result[search.Claim]
+	Calls   search.Result[search.Call]
+	Changes search.Result[search.Change]
 }
 
 // isEmpty is safe to call on a nil pointer.
 func (m *PartialMatches) isEmpty() bool {
-	return m == nil || len(m.Claims.Found)+len(m.Calls.Found) == 0
+	return m == nil || len(m.Claims.Found)+len(m.Calls.Found)+len(m.Changes.Found) == 0
 }
 
 // Coverage tells the user how far back the scan got, and what it left out.
@@ -40,11 +41,14 @@ func (m *PartialMatches) Coverage() string {
 	text := "The search covered " + scannedRange(m.Claims, "processed events") + ", " +
 		"and " + scannedRange(m.Calls, "calls") + "."
 
-	if !m.Claims.IsComplete || !m.Calls.IsComplete {
+	if !m.Changes.IsComplete {
+		text += " In the audit log, it covered " + scannedRange(m.Changes, "records") + "."
+	}
+	if !m.Claims.IsComplete || !m.Calls.IsComplete || !m.Changes.IsComplete {
 		text += " It ran out of time before it reached the rest. " +
 			"To find an older item, enter its full event ID, or the call's name and operation key."
 	}
-	if m.Claims.HasMore || m.Calls.HasMore {
+	if m.Claims.HasMore || m.Calls.HasMore || m.Changes.HasMore {
 		text += " There are more matches than are shown here, so try a longer search term."
 	}
 	return text
@@ -88,6 +92,7 @@ func (f Finder) readPartialMatches(
 	}
 
 	matches.exclude(exact.Records, shownCalls)
+	matches.excludeChangesTo(text)
 	if isExtra && matches.isEmpty() {
 		return nil
 	}
@@ -100,21 +105,25 @@ func fullScanTimeout(elapsed time.Duration) time.Duration {
 	return max(SectionTimeout-elapsed, SectionTimeout/2).Round(100 * time.Millisecond)
 }
 
-// scanIDs scans claims and calls concurrently. The result isn't nil, even after an error.
+// scanIDs scans the tables concurrently. The result isn't nil, even after an error.
 func scanIDs(ctx context.Context, store backend.Reader, text string) (*PartialMatches, error) {
 	var (
-		matches   PartialMatches
-		claimsErr error
-		callsErr  error
-		wg        sync.WaitGroup
+		matches    PartialMatches
+		claimsErr  error
+		callsErr   error
+		changesErr error
+		wg         sync.WaitGroup
 	)
 	wg.Go(func() {
 		matches.Calls, callsErr = scanShards(ctx, store, text, (*search.Searcher).Calls)
 	})
+	wg.Go(func() {
+		matches.Changes, changesErr = scanShards(ctx, store, text, (*search.Searcher).Changes)
+	})
 	matches.Claims, claimsErr = scanShards(ctx, store, text, (*search.Searcher).Claims)
 	wg.Wait()
 
-	return &matches, errors.Join(claimsErr, callsErr)
+	return &matches, errors.Join(claimsErr, callsErr, changesErr)
 }
 
 // scanShards runs scan on every shard. The merged result covers only the period that all shards
@@ -149,6 +158,35 @@ func (m *PartialMatches) exclude(records []*idempotency.Record, calls []Call) {
 	m.Calls.Found = slices.DeleteFunc(m.Calls.Found, func(found search.Call) bool {
 		return slices.ContainsFunc(calls, func(c Call) bool { return c.CallID == found.CallID })
 	})
+}
+
+// excludeChangesTo removes the audit records of the given events or calls.
+func (m *PartialMatches) excludeChangesTo(ids ...string) {
+	m.Changes.Found = slices.DeleteFunc(m.Changes.Found, func(found search.Change) bool {
+		return slices.Contains(ids, found.EventID)
+	})
+}
+
+// dropListedChanges removes the matching audit records whose events or calls the result lists anyway.
+func (r *Result) dropListedChanges() {
+	if r.Matches == nil {
+		return
+	}
+
+	var ids []string
+	for _, claim := range r.Matches.Claims.Found {
+		ids = append(ids, claim.EventID)
+	}
+	for _, call := range r.Matches.Calls.Found {
+		ids = append(ids, call.String())
+	}
+	for _, event := range r.Lists.parkedEvents {
+		ids = append(ids, event.EventID)
+	}
+	for _, failure := range r.Lists.FinalFailures {
+		ids = append(ids, failure.EventID)
+	}
+	r.Matches.excludeChangesTo(ids...)
 }
 
 // takeFinalFailures removes the claims that would wrongly be listed as processed, and returns their

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -14,7 +15,8 @@ import (
 )
 
 const (
-	noSearchResultText = "No matches were found, but the event may still have been processed. Try its full ID, " +
+	noSearchResultText = "No matches were found, but the event may still have been processed. " +
+		"The search is case-sensitive. Try the full ID, " +
 		"such as order-placed/O-104 (for a CloudEvent, the source and id separated by a space), " +
 		"or a call's name and operation key, such as payment.capture/O-104. " +
 		"An event won't show up if it's still being processed or its claim has expired. " +
@@ -27,7 +29,7 @@ const (
 //
 //   - the event or call whose ID is exactly the input;
 //   - current problems and final failures that mention the input in their ID, subscriber ID or error;
-//   - other claims and calls whose IDs contain the input, as far back as time allows.
+//   - other claims, calls and audit records whose IDs contain the input, as far back as time allows.
 func (f Finder) Search(ctx context.Context, input string) *Result {
 	startedAt := time.Now()
 	problems := f.readProblems(ctx, f.page)
@@ -36,9 +38,9 @@ func (f Finder) Search(ctx context.Context, input string) *Result {
 	exact.Changes = f.ReadChanges(ctx, text, backend.AllShards)
 	exact.Calls = withWaitingEvents(exact.Calls, problems.failed)
 
-	related := relatedFilter{text: text}
+	related := newRelatedFilter(text, exact)
 	relatedCalls := Filter(problems.uncertainCalls, related.matchesCall)
-	relatedParked := f.searchParked(ctx, text, exact)
+	relatedParked := f.searchParked(ctx, related.mention, exact)
 	f.reportForbiddenParking()
 
 	unfinished := f.readUnfinished(ctx, text, exact, relatedParked)
@@ -77,6 +79,7 @@ func (f Finder) Search(ctx context.Context, input string) *Result {
 	for _, failed := range latestPerEvent(finalFailures) {
 		result.Lists.FinalFailures = append(result.Lists.FinalFailures, failed.Change)
 	}
+	result.dropListedChanges()
 	if !exact.exists() && len(problems.dropped) > 0 {
 		result.Lists.Dropped = problems.dropped
 		result.NotFoundText += maybeDroppedText
@@ -166,6 +169,18 @@ func eventTraces(eventID string, exact exactMatch, relatedParked []ParkedEvent) 
 // exactly the text, because the search already shows them in detail.
 type relatedFilter struct {
 	text string
+
+	// mention is what a related problem contains.
+	mention string
+}
+
+// newRelatedFilter looks for a known call as errors quote it, so that the page of pay/Q-1 doesn't
+// list the events of pay/Q-10.
+func newRelatedFilter(text string, exact exactMatch) relatedFilter {
+	if len(exact.Calls) > 0 {
+		return relatedFilter{text: text, mention: strconv.Quote(text)}
+	}
+	return relatedFilter{text: text, mention: text}
 }
 
 func (r relatedFilter) matchesCall(c Call) bool {
@@ -196,6 +211,6 @@ func (r relatedFilter) matches(id string, otherFields ...string) bool {
 		return false
 	}
 
-	containsText := func(field string) bool { return strings.Contains(field, r.text) }
+	containsText := func(field string) bool { return strings.Contains(field, r.mention) }
 	return containsText(id) || slices.ContainsFunc(otherFields, containsText)
 }

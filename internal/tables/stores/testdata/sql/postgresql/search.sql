@@ -33,6 +33,25 @@ select event_id, to_json(claimed_at), topic from shop.idempotency_claim
 select key, to_json(begun_at), answer is not null from shop.idempotency_call
 	where name = $1 and key > $2 and key <= $3 and position($4::bytea in textsend(key)) > 0 order by key desc;
 
+-- search.Statements.changeSubscribers
+with recursive subscriber (id) as (
+	select min(subscriber_id) from shop.idempotency_change
+	union all
+	select (select min(c.subscriber_id) from shop.idempotency_change c where c.subscriber_id > s.id) from subscriber s where s.id is not null
+	)
+	select s.id, to_json((select c.changed_at from shop.idempotency_change c where c.subscriber_id = s.id order by c.changed_at desc limit 1))
+	from subscriber s where s.id is not null;
+
+-- search.Statements.changeBound
+select to_json(changed_at) from (
+	select changed_at from shop.idempotency_change where subscriber_id = $1 and changed_at < $2 order by changed_at desc limit 1 offset $3
+	) bound;
+
+-- search.Statements.changeMatches
+select event_id, to_json(changed_at) from shop.idempotency_change
+	where subscriber_id = $1 and changed_at > $2 and changed_at <= $3 and position($4::bytea in textsend(event_id)) > 0
+	and substr(event_id, 1, 13) <> 'idempotency: ' order by changed_at desc;
+
 -- search.Statements.newestTopics
 select topic from shop.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 20;
 

@@ -31,6 +31,21 @@ select event_id, claimed_at, (select t.topic from main.idempotency_claim t where
 select key, begun_at, answer is not null from main.idempotency_call
 	where name = $1 and key > $2 and key <= $3 and instr(cast(key as blob), $4) > 0;
 
+-- search.Statements.changeSubscribers
+with recursive subscriber (id) as (
+	select min(subscriber_id) from main.idempotency_change
+	union all
+	select (select min(c.subscriber_id) from main.idempotency_change c where c.subscriber_id > s.id) from subscriber s where s.id is not null
+	)
+	select s.id, (select max(c.changed_at) from main.idempotency_change c where c.subscriber_id = s.id) from subscriber s where s.id is not null;
+
+-- search.Statements.changeBound
+select changed_at from main.idempotency_change where subscriber_id = $1 and changed_at < $2 order by changed_at desc limit 1 offset $3;
+
+-- search.Statements.changeMatches
+select event_id, changed_at from main.idempotency_change indexed by idempotency_change_age
+	where subscriber_id = $1 and changed_at > $2 and changed_at <= $3 and instr(cast(event_id as blob), $4) > 0 and substr(event_id, 1, 13) <> 'idempotency: ';
+
 -- search.Statements.newestTopics
 select topic from main.idempotency_claim indexed by idempotency_claim_age
 	where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 20;
