@@ -95,7 +95,7 @@ func TestOnlyTheOverviewRefreshes(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 
-	for query, want := range map[string]bool{"": true, "?page=2": true, "?event=order/1": false, forget: false, "?done=discard-outbox": false, "?do=unknown": false} {
+	for query, want := range map[string]bool{"": true, "?page=2": true, "?event=order/1": false, forget: false, "?done=discard-outbox": true, "?do=unknown": false} {
 		_, body := request(t, http.MethodGet, s.URL+query, nil)
 		require.Equal(t, want, strings.Contains(body, "<script>"), query)
 	}

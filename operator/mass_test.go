@@ -200,7 +200,7 @@ func TestPageShowsAFinalFailure(t *testing.T) {
 	}
 
 	awaitText(s.submit(t, "?do=retry&of=ship&id=1", ""), "The retry failed permanently")
-	awaitText(s.submit(t, "?do=retry-all&of=ship", ""), "At least one event has failed permanently")
+	awaitText(s.submit(t, "?do=retry-all&of=ship", ""), "1 event failed permanently")
 
 	page := s.get(t, "?event=placed/1")
 	require.Regexp(t, `(?s)its OnFinalFailure callback ran.*<dt>Error</dt>.*no rate for &lt;O-1&gt;.*Audit log`, page)

@@ -192,3 +192,15 @@ func TestDelayedMessagesInBrowser(t *testing.T) {
 	require.Regexp(t, `at least 10,000 delayed messages\s+Next due: .* UTC, overdue by 1 hour`, b.text())
 	require.EqualValues(t, 2, b.eval(countHighlights))
 }
+
+func TestOverviewFitsASmallPhone(t *testing.T) {
+	t.Parallel()
+	s, b := operatortest.NewSite(t), startBrowser(t)
+	b.call("Emulation.setDeviceMetricsOverride", object{"width": 320, "height": 568, "deviceScaleFactor": 1, "mobile": true})
+	s.Exec(t, `insert into idempotency_claim select 'label', i, now() - i * interval '1 second', 'orders' from generate_series(700, 40000) i;
+		analyze idempotency_claim`)
+
+	b.open(s.URL) // which checks the width
+
+	require.Regexp(t, `quiet\s+\d+ minutes ago`, b.text())
+}

@@ -137,6 +137,9 @@ type Execution struct {
 
 	// RetryStartMicros is the database's time just before a bulk retry.
 	RetryStartMicros int64
+
+	// SubscriberID is that of the handler whose events a bulk retry covers.
+	SubscriberID string
 }
 
 // Confirmation is a user's go-ahead for a change.

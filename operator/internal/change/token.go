@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/operator/internal/report"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -26,6 +27,42 @@ func (c *Change) checkToken(token string) error {
 	if !isSameGroup(token, c.Version()) {
 		return fmt.Errorf("%w: this token is for a different group or ordering key; "+
 			"look up the group or event again to get the right token", ErrRefused)
+	}
+	return nil
+}
+
+// LimitToListed narrows a prepared change to a group, so that it shows and confirms only the events
+// that an earlier token covers. It returns [ErrStale] if they have all left the group, and does
+// nothing if token is empty.
+func (c *Change) LimitToListed(ctx context.Context, token string) error {
+	if token == "" || c.kind != kindGroup {
+		return nil
+	}
+	if err := c.checkToken(token); err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	defer cancel()
+
+	var all, listed int64
+	if c.ParkedGroup != nil {
+		all = c.ParkedGroup.Events
+		if err := c.ParkedGroup.LimitTo(ctx, c.reader, token); err != nil {
+			return err
+		}
+		listed = c.ParkedGroup.Events
+	} else {
+		all = int64(len(c.FailedGroup))
+		c.FailedGroup = failuresCoveredBy(token, c.FailedGroup)
+		listed = int64(len(c.FailedGroup))
+	}
+
+	if listed == 0 {
+		return ErrStale
+	}
+	if all > listed {
+		c.Caution = "This leaves out " + display.Plural(all-listed, "event") + " that failed after the group was listed."
 	}
 	return nil
 }

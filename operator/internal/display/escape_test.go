@@ -40,3 +40,11 @@ func TestUnescapeKeepsSequencesThatAreNeverDisplayed(t *testing.T) {
 		require.Equal(t, text, Unescape(text))
 	}
 }
+
+func TestHeadersShowTheLinesOfAValue(t *testing.T) {
+	t.Parallel()
+
+	shown := Headers(map[string]string{"id": "O-1\n", "reason": "panic\nid: O-2"})
+
+	require.Equal(t, "id: O-1\\u000a\nreason: panic\n    id: O-2", string(shown))
+}

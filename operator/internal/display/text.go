@@ -28,7 +28,7 @@ func Summary(text string) string {
 	text = strings.TrimSpace(text)
 	firstLine, _, _ := strings.Cut(text, "\n")
 
-	summary := prefix(firstLine, MaxSummary)
+	summary := prefix(strings.TrimSuffix(firstLine, "\r"), MaxSummary)
 	if summary != text {
 		summary += " …"
 	}
@@ -38,6 +38,13 @@ func Summary(text string) string {
 // Line truncates text to [MaxLine] bytes and escapes it, including any line breaks.
 func Line(text string) string {
 	return escape(Truncate(text, MaxLine))
+}
+
+// Prose is [Line] for text that is read rather than pasted, such as an error. Its line breaks and
+// indentation become single spaces.
+func Prose(text string) string {
+	isSpace := func(r rune) bool { return strings.ContainsRune(" \t\r\n", r) }
+	return Line(strings.Join(strings.FieldsFunc(text, isSpace), " "))
 }
 
 // Lines truncates text to limit bytes and escapes it, but keeps line breaks and turns tabs into
@@ -53,9 +60,18 @@ func Lines(limit int, text string) string {
 func Headers(metadata message.Metadata) []byte {
 	var entries []string
 	for _, name := range slices.Sorted(maps.Keys(metadata)) {
-		entries = append(entries, Line(name)+": "+Line(metadata[name]))
+		entries = append(entries, Line(name)+": "+headerValue(metadata[name]))
 	}
 	return []byte(strings.Join(entries, "\n"))
+}
+
+// headerValue indents the further lines of a value such as a stack trace, so that they can't pass for
+// other entries. A value of one line keeps a stray line break visible.
+func headerValue(value string) string {
+	if !strings.Contains(strings.TrimSpace(value), "\n") {
+		return Line(value)
+	}
+	return strings.ReplaceAll(Lines(MaxLine, value), "\n", "\n    ")
 }
 
 // Truncate truncates text to limit bytes, and appends a note if that leaves anything out. The

@@ -165,6 +165,13 @@ func readFinalFailures(
 	return failures, err
 }
 
+// CountFinalFailures counts a handler's events that have failed for good since a time. It stops at
+// [MaxItems].
+func CountFinalFailures(ctx context.Context, store backend.Reader, subscriberID string, since time.Time) (int, error) {
+	failures, err := readFinalFailures(ctx, store, subscriberID, since, MaxItems)
+	return len(latestPerEvent(failures)), err
+}
+
 // latestPerEvent returns the latest failure of each event. Each handler's failures must be ordered
 // newest first.
 func latestPerEvent(failures []FinalFailure) []FinalFailure {

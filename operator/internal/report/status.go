@@ -10,6 +10,7 @@ package report
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -30,6 +31,9 @@ type Status struct {
 	Lists
 
 	Subscribers []Subscriber
+
+	// WithoutClaims has the subscriber IDs that only appear in failed or parked events.
+	WithoutClaims []string
 
 	// FlowError says why the check for quiet handlers failed, and RateError does the same for unusual
 	// numbers of failures. They're kept out of Missing, which decides the status command's exit code.
@@ -90,8 +94,11 @@ func ReadStatus(ctx context.Context, store backend.Reader, page int) *Status {
 	hasResponded := handlers.isComplete || len(handlers.subscribers) > 0
 	s.IsUnreachable = !hasResponded && store.IsUnreachable(ctx, SectionTimeout)
 
-	// Without the claims of every shard, ordinary failures could look like a flood.
+	// Without the claims of every shard, a handler could seem to have none, and ordinary failures
+	// could look like a flood.
 	if handlers.isComplete {
+		s.WithoutClaims = s.findWithoutClaims(ctx, store, slices.Concat(problems.failed, problems.dropped))
+
 		err := backend.WithTimeout(ctx, SectionTimeout, func(ctx context.Context) error {
 			return s.loadFailureRates(ctx, store, summary)
 		})

@@ -2,6 +2,7 @@ package report
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -82,6 +83,33 @@ func subscribersIn(stats []idempotency.SubscriberStats) []Subscriber {
 		}
 	}
 	return subscribers
+}
+
+// findWithoutClaims returns the handlers that fail without ever having succeeded, since those are the
+// ones that a user most wants to pause.
+func (s *Status) findWithoutClaims(ctx context.Context, store backend.Reader, failed []Failure) []string {
+	ids := make(map[string]bool)
+	for _, f := range failed {
+		ids[f.SubscriberID] = true
+	}
+
+	if s.countParked() > 0 {
+		ctx, cancel := context.WithTimeout(ctx, SectionTimeout)
+		defer cancel()
+
+		// The overview's other sections report it if the parking tables can't be read.
+		names, _ := listParkingNames(ctx, store)
+		for _, name := range names {
+			ids[name.SubscriberID] = true
+		}
+	}
+
+	// A parking name without events has no subscriber ID.
+	delete(ids, "")
+	for _, sub := range s.Subscribers {
+		delete(ids, sub.SubscriberID)
+	}
+	return slices.Sorted(maps.Keys(ids))
 }
 
 // loadCharts sets the Activity of each subscriber.

@@ -95,7 +95,7 @@ func (s *Status) LastEvent() string {
 		return "Couldn't check whether events are being processed."
 	}
 	if s.FlowError != "" {
-		return "Couldn't check whether events are being processed: " + display.Line(s.FlowError) + "."
+		return "Couldn't check whether events are being processed: " + display.Prose(s.FlowError) + "."
 	}
 
 	var last time.Time
@@ -110,7 +110,7 @@ func (s *Status) LastEvent() string {
 		text = "The last event was processed " + display.Ago(last) + "."
 	}
 	if s.RateError != "" {
-		text += " Couldn't check whether many events are failing: " + display.Line(s.RateError) + "."
+		text += " Couldn't check whether many events are failing: " + display.Prose(s.RateError) + "."
 	}
 	return text
 }

@@ -47,10 +47,14 @@ func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 	if prepared.Correction != nil {
 		return ui.serveCorrection(r, visitor, prepared)
 	}
-	if !isSubmitted {
-		return confirmationView(http.StatusOK, prepared)
+	if isSubmitted {
+		return ui.submitChange(r, visitor, req, prepared)
 	}
-	return ui.submitChange(r, visitor, req, prepared)
+
+	if err := prepared.LimitToListed(ctx, query.Get(paramListed)); err != nil {
+		return ui.failedChangeView(ctx, visitor, req, err)
+	}
+	return confirmationView(http.StatusOK, prepared)
 }
 
 // submitChange executes and logs a change. req is the request as it was submitted, whereas
@@ -83,20 +87,38 @@ func (ui *webUI) submitChange(r *http.Request, visitor visitor, req change.Reque
 	return redirectToResult(prepared)
 }
 
+// alreadyDoneText allows for a double tap whose first request went to another instance.
+const alreadyDoneText = "The change may already have been made, since that item wasn't found. " +
+	"This happens if you confirm twice, or if someone else got there first. " +
+	"Search for the item's ID to see who changed it."
+
 // failedChangeView asks for confirmation again if the target has changed since the user saw it, and
 // otherwise shows the error.
 func (ui *webUI) failedChangeView(ctx context.Context, visitor visitor, req change.Request, cause error) view {
-	if !errors.Is(cause, change.ErrStale) {
-		return errorView(cause)
+	var (
+		current *change.Change
+		v       view
+	)
+	err := cause
+	if errors.Is(cause, change.ErrStale) {
+		current, err = change.Prepare(ctx, visitor.writer, req)
 	}
 
-	current, err := change.Prepare(ctx, visitor.writer, req)
-	if err != nil {
-		return errorView(err)
+	switch {
+	case errors.Is(err, change.ErrNothingToChange):
+		v = messageView(http.StatusConflict, "There's nothing left to change.", alreadyDoneText)
+	case err != nil:
+		v = errorView(err)
+	case current.UsesToken():
+		v = confirmationView(http.StatusConflict, current)
+		v.Notice = "These aren't the events that you saw before, so they haven't been changed. " +
+			"If you confirmed twice, the first confirmation may have dealt with those."
+	default:
+		v = confirmationView(http.StatusConflict, current)
+		v.Notice = "Nothing was changed, because this item has been updated since you opened the page. " +
+			"Review it and try again."
 	}
 
-	v := confirmationView(http.StatusConflict, current)
-	v.Notice = "Nothing was changed, because this item has been updated since you opened the page. " +
-		"Review it and try again."
+	v.refusal = cause
 	return v
 }

@@ -1,12 +1,15 @@
 package web
 
 import (
+	"cmp"
 	"context"
 	"net/url"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
 	"github.com/watermill-idempotency/idempotency/operator/internal/change"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -20,7 +23,7 @@ const (
 	paramDone       = "done"       // The name of the action.
 	paramUnverified = "unverified" // Present if the IDs may be mistyped.
 	paramEvents     = "events"     // The number of events that a bulk action changed.
-	paramSubscriber = "subscriber" // The subscriber ID of a retried event.
+	paramSubscriber = "subscriber" // The subscriber ID of the retried events.
 	paramAttempts   = "attempts"   // How often that event had failed before the retry.
 	paramSince      = "since"      // The database's time just before a bulk retry.
 )
@@ -49,6 +52,7 @@ func resultQuery(done *change.Change) url.Values {
 		query.Set(paramAttempts, strconv.Itoa(done.Parked.Attempts))
 	case done.StartedBulkRetry():
 		query.Set(paramOwner, done.Owner)
+		query.Set(paramSubscriber, done.Execution.SubscriberID)
 		query.Set(paramSince, strconv.FormatInt(done.Execution.RetryStartMicros, 10))
 	}
 	return query
@@ -77,6 +81,9 @@ type notice struct {
 
 	// isRetryPending is true if the notice is about a retry that should finish soon.
 	isRetryPending bool
+
+	// isRetryBlocked is true if the retry is waiting for its handler to be started or resumed.
+	isRetryBlocked bool
 }
 
 // readNotice returns the zero value unless the query comes from [resultQuery].
@@ -116,8 +123,8 @@ func readRetryNotice(ctx context.Context, store backend.Reader, query url.Values
 		return progress
 	}
 
-	if change.AreRetriesPaused(ctx, store, query.Get(paramOwner)) {
-		return notice{text: progress.text + " " + report.RetryPausedText}
+	if obstacle := report.RetryObstacle(ctx, store, query.Get(paramOwner)); obstacle != "" {
+		return notice{text: progress.text + " " + obstacle, isRetryBlocked: true}
 	}
 	return progress
 }
@@ -161,33 +168,50 @@ func readSingleRetry(
 func readBulkRetry(
 	ctx context.Context, store backend.Reader, table backend.ParkingTable, query url.Values,
 ) (notice, error) {
-	progress, err := table.Progress(ctx, query.Get(paramOwner), backend.ParseNumber(query.Get(paramSince)))
+	since := backend.ParseNumber(query.Get(paramSince))
+	progress, err := table.Progress(ctx, query.Get(paramOwner), since)
 	if err != nil {
 		return notice{}, err
 	}
 
+	// An event whose OnFinalFailure callback has run leaves the parking table as if it had succeeded.
+	subscriberID := cmp.Or(query.Get(paramSubscriber), query.Get(paramOwner))
+	final, auditErr := report.CountFinalFailures(ctx, store, subscriberID, time.UnixMicro(since))
+
+	finalText := display.Plural(final, "event") + " failed permanently"
+	if final >= report.MaxItems {
+		finalText = "at least " + finalText
+	}
+	parkedText := display.Plural(progress.Failed, "parked event") + " failed"
+
+	const finished = " has finished. Since it started, "
 	text := "The retry of " + display.Plural(backend.ParseNumber(query.Get(paramEvents)), "event")
 	switch {
 	case progress.Due > 0:
 		text += " is in progress: " + display.Count(progress.Due) + " to go, " +
-			display.Count(progress.Failed) + " failed."
+			display.Count(progress.Failed+int64(final)) + " failed."
+	case progress.Failed > 0 && final > 0:
+		text += finished + parkedText + " in this handler, and " + finalText + "; see its audit log."
 	case progress.Failed > 0:
-		text += " has finished. Since it started, " + display.Plural(progress.Failed, "parked event") +
-			" failed in this handler."
-	case endsWithFinalFailure(ctx, store, query.Get(paramOwner)):
-		text += " has finished. At least one event has failed permanently since it started; " +
-			"see the handler's audit log."
+		text += finished + parkedText + " in this handler."
+	case final > 0:
+		text += finished + finalText + " in this handler; see its audit log."
+	case auditErr != nil || wasRepairedSince(ctx, store, subscriberID, time.UnixMicro(since)):
+		text += " has finished. See the handler's audit log for what became of the events."
 	default:
 		text += " has finished with no failures."
 	}
 	return notice{text: text, isRetryPending: progress.Due > 0}, nil
 }
 
-// endsWithFinalFailure reports whether an OnFinalFailure callback has run since the latest change
-// to a handler's events, such as a retry. Its event has left the parking table as if it had
-// succeeded.
-func endsWithFinalFailure(ctx context.Context, store backend.Reader, subscriberID string) bool {
-	// The audit log is best effort, so the notice does without it after an error.
-	latest, _ := report.ListChanges(ctx, store, subscriberID, 1)
-	return slices.ContainsFunc(latest, report.IsFinalFailure)
+// wasRepairedSince reports whether someone has recently dealt with one of a handler's events in
+// another way than a bulk retry. That event may have failed again first, which leaves no trace.
+func wasRepairedSince(ctx context.Context, store backend.Reader, subscriberID string, since time.Time) bool {
+	// The caller has just read the audit log without an error.
+	latest, _ := report.ListChanges(ctx, store, subscriberID, report.PerPage)
+
+	return slices.ContainsFunc(latest, func(record audit.Change) bool {
+		isBulkRetry := record.Action == change.RetryGroupName || record.Action == change.RetryAllName
+		return record.EventID != "" && !isBulkRetry && record.ChangedAt.After(since)
+	})
 }

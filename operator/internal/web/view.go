@@ -5,12 +5,10 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
-	"slices"
 	"strconv"
 
 	"github.com/watermill-idempotency/idempotency/operator/internal/change"
 	"github.com/watermill-idempotency/idempotency/operator/internal/report"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // view is the web UI's response to a request, and the data for its template.
@@ -26,8 +24,11 @@ type view struct {
 	// Notice reports the outcome of the user's last action.
 	Notice string
 
-	// Refreshes is true for the overview, unless reloading it would repeat a change or a notice.
+	// Refreshes is true for the overview, and for a page whose retry can't start yet.
 	Refreshes bool
+
+	// AwaitsRetry is true if the page should reload quickly until the user's retry has finished.
+	AwaitsRetry bool
 
 	// Found is the result of a lookup.
 	Found *report.Result
@@ -55,9 +56,11 @@ type view struct {
 	// redirectTo, if set, is where to send the browser instead of rendering a page.
 	redirectTo string
 
-	// query and isRetryPending are set only together with Status.
-	query          url.Values
-	isRetryPending bool
+	// refusal is the error, if any, that kept a change from being made.
+	refusal error
+
+	// query is set only together with Status.
+	query url.Values
 }
 
 func newView(statusCode int) view {
@@ -105,17 +108,4 @@ func (v view) PageURL(number int) string {
 
 	query.Set(paramPage, strconv.Itoa(number))
 	return "?" + query.Encode()
-}
-
-// AwaitsRetry reports whether the page should keep reloading until the user's retry has finished.
-// That's pointless if no instance is running the handler.
-func (v view) AwaitsRetry() bool {
-	if !v.isRetryPending {
-		return false
-	}
-
-	isUnserved := slices.ContainsFunc(v.Status.ParkingStats, func(stats parking.Stats) bool {
-		return stats.Name == v.query.Get(paramOwner) && !stats.IsServed
-	})
-	return !isUnserved
 }
