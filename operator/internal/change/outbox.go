@@ -55,7 +55,7 @@ func prepareOutboxMessage(ctx context.Context, store backend.Reader, c *Change, 
 		return err
 	}
 	if msg == nil {
-		return missingMessageError(ctx, store, c.Owner, c.ID)
+		return missingMessageError(ctx, store, c.Owner)
 	}
 
 	// Once the message's shard is found, it doesn't matter if another one is down. It's looked up
@@ -71,11 +71,7 @@ func prepareOutboxMessage(ctx context.Context, store backend.Reader, c *Change, 
 	return nil
 }
 
-func missingMessageError(ctx context.Context, store backend.Reader, name, number string) error {
-	if hint := report.SetAsideHint(ctx, store, name, number); hint != "" {
-		return fmt.Errorf("%w: %s", ErrRefused, hint)
-	}
-
+func missingMessageError(ctx context.Context, store backend.Reader, name string) error {
 	outboxName, isDelayed := report.OutboxOfDelayedTable(ctx, store, name)
 	if !isDelayed {
 		return ErrNothingToChange

@@ -27,9 +27,10 @@ const (
 // caller has checked the visitor's permissions.
 func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 	ctx := r.Context()
+	query := r.URL.Query()
 	isSubmitted := r.Method == http.MethodPost
 
-	req := requestFrom(r.URL.Query())
+	req := requestFrom(query)
 	req.Answer = r.PostFormValue(fieldAnswer)
 
 	prepared, err := change.Prepare(ctx, visitor.writer, req)
