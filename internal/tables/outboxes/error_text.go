@@ -1,6 +1,7 @@
 package outboxes
 
 import (
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -55,6 +56,11 @@ func DetailOf(text string) Detail {
 	default:
 		return DetailCause
 	}
+}
+
+// ErrorPrefix returns the text that a forwarder puts before the broker's error for a message.
+func ErrorPrefix(uuid, topic string) string {
+	return fmt.Sprintf("message %s to topic %q: ", uuid, topic)
 }
 
 // HidePasswords replaces the password in each of text's URLs, as [net/url.URL.Redacted] does.

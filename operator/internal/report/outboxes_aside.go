@@ -19,6 +19,12 @@ func (m OutboxMessage) IsAside() bool {
 	return outboxes.IsAside(m.Outbox)
 }
 
+// Cause returns the error without the UUID and topic that precede it, so that a list has room for
+// the broker's own words.
+func (m OutboxMessage) Cause() string {
+	return strings.TrimPrefix(m.Error, outboxes.ErrorPrefix(m.UUID, m.Topic))
+}
+
 // mentions reports whether a search for text should find a set-aside message.
 func (m OutboxMessage) mentions(text string) bool {
 	containsText := func(field string) bool { return strings.Contains(field, text) }
