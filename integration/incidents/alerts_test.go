@@ -31,7 +31,7 @@ type sums map[string]float64
 // present stands for any sum above 0.
 const present = -1
 
-var idle = sums{"parked_events": 0, "parking_full": 0, "outbox_messages": 0, "oldest_waiting": 0}
+var idle = sums{"parked_events": 0, "parking_full": 0, "outbox_messages": 0, "set_aside_messages": 0, "oldest_waiting": 0}
 
 // and returns the sums of both, preferring those of others.
 func (s sums) and(others sums) sums {

@@ -90,7 +90,16 @@ var incidents = map[string]incident{
 	"MessageIsTooLarge": {
 		begin: sendLargeLabel, minutes: 6, metrics: sums{"outbox_messages": 21},
 		alerts: "OutboxStuck", problems: counts{"outbox": 1}, log: "MaxMessageBytes",
-		repair: discardLargeLabel,
+		repair: correctLargeLabel,
+	},
+	"MessageIsSetAside": {
+		begin: setLargeLabelAside, minutes: 6, metrics: sums{"set_aside_messages": 1},
+		alerts: "MessagesSetAside", problems: counts{"set-aside": 1}, log: "MaxMessageBytes",
+		repair: resendLargeLabel,
+	},
+	"SetAsideMessagesCannotBeRead": {
+		begin: revoke("select on idempotency_outbox_aside", good), minutes: 6, metrics: sums{"set_aside_readable": 0},
+		alerts: "SetAsideUnreadable", headline: incomplete, logCannotKnow: hasNoError,
 	},
 	"TopicIsMissing": {
 		begin: deploy(misdirected, 3), isSlow: true, minutes: 6, metrics: sums{"outbox_messages": 3},
@@ -265,7 +274,7 @@ func TestEveryAlertHasAnIncident(t *testing.T) {
 	}
 
 	// All others have to call somebody.
-	canWait := regexp.MustCompile("(Quiet|Long|Conflict|UncertainCall|NotPurged|RetentionTooShort|WiringMistake)$")
+	canWait := regexp.MustCompile("(Quiet|Long|Conflict|UncertainCall|NotPurged|RetentionTooShort|WiringMistake|SetAside|SetAsideUnreadable)$")
 	for name, severity := range shippedAlerts() {
 		require.True(t, covered[name], "add an incident that raises %s", name)
 		require.Equal(t, canWait.MatchString(name), severity != "critical", name)
