@@ -26,6 +26,9 @@ const (
 
 	delaying = "outbox=plain|keyed delays=metadata|context backlog= long-run= long-outage= call= "
 
+	repairingOutbox = "broker-refusals=on correct-outbox=on correct-topic=on set-aside=on set-topic-aside=on resend=on resend-topic=on " +
+		"backlog= long-run= long-outage= call= "
+
 	parkingBatches = "handler=ordered delivery=keyed parking=ordered two-handlers=on refused-commits=on retries=0 lag=on " +
 		"parking-limit= long-outage= long-run= call= outbox= left-out= bad-database= crashes= discard= skip= correct= retry= "
 )
@@ -92,8 +95,14 @@ var furtherAims = map[string][]string{
 	"A deployment leaves no uncertain call": {"call=plain bad-provider= parking= poison-queue=on bad-database=on cuts=on lost-commits=on crashes= backlog="},
 	// The rule's main aim mostly draws Repeat.
 	"Repeat and Find settle a call without a person": {"call=find bad-provider=on backlog="},
-	// The person discards another topic's waiting and delayed messages.
-	"No message of the outbox is lost": {delaying + noFaults + noFlaws + "discard-topic=on two-handlers="},
+	"No message of the outbox is lost": {
+		// The person discards another topic's waiting and delayed messages.
+		delaying + noFaults + noFlaws + "discard-topic=on two-handlers=",
+		// The person sets messages aside and resends them.
+		repairingOutbox + noFlaws + "outbox=plain|keyed two-handlers=",
+	},
+	// The person corrects messages in place.
+	"The outbox keeps the order of commits": {repairingOutbox + noFaults + noFlaws + "outbox=plain|keyed set-aside= set-topic-aside= two-handlers="},
 	"No run commits part of an event": {
 		// The handler swallows an error of the outbox.
 		slipping + noFaults + "outbox=plain|keyed messages-without-context=on rejected-messages=on repeated-ids=on",
@@ -142,5 +151,5 @@ func playAimed(t *testing.T, seeds uint64, aim string) {
 	t.Helper()
 	// Pauses and delays make a seed longer, and a discard or a final failure takes events away from the rule. Statement rollback
 	// and a careless handler change the round trips that some seeds aim at.
-	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= delays= discard-key= discard-topic= statement-rollback= final-failure= "+noCarelessness+aim, new(pairs))
+	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= delays= discard-key= discard-topic= broker-refusals= statement-rollback= final-failure= "+noCarelessness+aim, new(pairs))
 }

@@ -56,6 +56,7 @@ func (r *run) storm() {
 	every(1, r.person.act, retryByHand, retryByHand, discard, correct, skip, settle, purge)
 	every(4, r.person.discardKey, discardKey)
 	every(4, func(*feature) { r.person.discardRetired() }, discardTopic)
+	every(1, r.newOutboxRepairer(), outboxRepairs...)
 	every(7, r.person.pause, pauses)
 	r.sendTraffic()
 	actors.Wait()

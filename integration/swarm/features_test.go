@@ -179,6 +179,15 @@ var (
 
 	// The handler also publishes to a topic that the broker refuses.
 	discardTopic = choice("discard-topic", off, off, "on").onlyIf(having(usesOutbox))
+
+	// The broker refuses some of the handler's messages until they're corrected.
+	brokerRefusals = choice("broker-refusals", off, off, "on").onlyIf(having(usesOutbox))
+	correctsOne    = toggle("correct-outbox").onlyIf(having(brokerRefusals))
+	correctsTopic  = toggle("correct-topic").onlyIf(having(brokerRefusals))
+	setsOneAside   = toggle("set-aside").onlyIf(having(brokerRefusals))
+	setsTopicAside = toggle("set-topic-aside").onlyIf(having(brokerRefusals))
+	resendsOne     = toggle("resend").onlyIf(setup.setsAside)
+	resendsTopic   = toggle("resend-topic").onlyIf(setup.setsAside)
 )
 
 // feature is something that a seed turns on or off, or gives one of several values.
@@ -249,6 +258,8 @@ func (s setup) number(f *feature, ifOff int) int {
 func (s setup) hasRealClock() bool { return s[store] != "sqlite" }
 
 func (s setup) sendsMessages() bool { return s.has(returns) || s.has(usesOutbox) }
+
+func (s setup) setsAside() bool { return s.has(setsOneAside) || s.has(setsTopicAside) }
 
 // takesFailures reports whether an event that can never succeed has a place to go.
 func (s setup) takesFailures() bool { return s.has(parks) || s.has(poisonQueue) }

@@ -76,6 +76,7 @@ const (
 	dropped   kind = "person has discarded or skipped"
 	corrected kind = "person has corrected"
 	replayed  kind = "person replays the dead letter"
+	seenAside kind = "person sees its message set aside"
 	// paused lasts from the command pause until the resume. Its detail is the handler.
 	paused       kind = "person has paused and resumed"
 	ranInPause   kind = "ran although the handler had stopped"

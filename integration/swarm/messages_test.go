@@ -79,7 +79,7 @@ func (in *instance) publish(ctx context.Context, e *event, row effect) error {
 		perCall += in.below(delays, 3)
 	}
 	for msgs := range slices.Chunk(in.messages(ctx, e, row, forwarded), perCall) {
-		if err := in.outbox.Publish(string(forwarded), msgs...); !in.goesOnAfter(err) {
+		if err := in.outbox.Publish(in.spoil(msgs), msgs...); !in.goesOnAfter(err) {
 			return err
 		}
 	}
@@ -110,6 +110,9 @@ func (p publisher) Publish(topic string, msgs ...*message.Message) error {
 		}
 		if p.alive.Err() != nil || p.isDown(badPublisher) || p.strikes(badPublisher, 8) {
 			return p.fail(way, msg, "the broker is away")
+		}
+		if refuses(topic, msg.Payload) {
+			return errors.New("the broker refuses the message")
 		}
 		p.arrive(way, msg)
 		if p.strikes(badPublisher, 12) {

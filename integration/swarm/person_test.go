@@ -115,7 +115,7 @@ func (p *person) settleCalls() (hasSettled bool) {
 
 // repair does what the manual says after a fix. Events that can never succeed are discarded, or stay dead letters.
 func (p *person) repair() {
-	p.discardRetired()
+	p.unblockOutbox()
 	p.settleCalls()
 	for _, e := range p.parkedEvents() {
 		subject, number := subjectOf(e), fmt.Sprint("+", e.ID)

@@ -67,7 +67,8 @@ var eventRules = map[string]func(c *course) bool{
 	},
 	"No message of the outbox is lost": func(c *course) bool { return !c.isNewlyDone() || c.hasPublished(forwarded) },
 	"A shutdown forwards its messages or logs that they stay": func(c *course) bool {
-		return !slices.ContainsFunc(c.find(processed, c.subject), func(commit entry) bool {
+		// A message that's set aside isn't the shutdown's to forward. See docs/guides/operate.md.
+		return c.saw(seenAside, c.subject) || !slices.ContainsFunc(c.find(processed, c.subject), func(commit entry) bool {
 			return slices.ContainsFunc(c.find(hasShutDown, commit.actor), func(end entry) bool {
 				return !c.saw(leavesMessages, commit.actor) && !c.hasPublishedBefore(forwarded, end.number)
 			})
@@ -135,7 +136,7 @@ var serviceRules = map[string]func(s *snapshot) (problem string, subjects []stri
 	"The events of an ordering key take effect in order": func(s *snapshot) (string, []string) { return s.findOvertaking(s.committed) },
 	"The outbox keeps the order of an ordering key": func(s *snapshot) (string, []string) {
 		var sent []string
-		for _, e := range s.all(forwarded) {
+		for _, e := range s.forwardedInPlace() {
 			sent = append(sent, e.subject)
 		}
 		return s.findOvertaking(sent)
@@ -146,9 +147,9 @@ var serviceRules = map[string]func(s *snapshot) (problem string, subjects []stri
 		if !s.has(usesOutbox) {
 			return "", nil
 		}
-		query := "select count(*) from idempotency_outbox"
+		// Separate statements could all miss a message that moves between the tables.
+		query := "select count(*) + (select count(*) from idempotency_outbox_aside) from idempotency_outbox"
 		if s.has(delays) {
-			// Two statements could both miss a message that moves between the tables.
 			query = "select count(*) + (" + query + ") from idempotency_outbox_delayed"
 		}
 		left := s.person.query(query)[0][0]
@@ -253,7 +254,7 @@ func (s *snapshot) findOvertaking(subjects []string) (string, []string) {
 func (s *snapshot) findEarlyMessage() (string, []string) {
 	// latest has the last start of a run whose message has arrived, for each ordering key.
 	latest := map[string]entry{}
-	for _, sent := range firstCopies(s.all(forwarded)) {
+	for _, sent := range firstCopies(s.forwardedInPlace()) {
 		c := s.courses[sent.subject]
 		if !c.isOfCommittedRun(sent) {
 			continue
@@ -276,7 +277,7 @@ func (s *snapshot) findReorderedMessage() (string, []string) {
 	type line struct{ transaction, key string }
 	latest := map[line]entry{}
 
-	for _, sent := range firstCopies(s.all(forwarded)) {
+	for _, sent := range firstCopies(s.forwardedInPlace()) {
 		c := s.courses[sent.subject]
 		if !c.isOfCommittedRun(sent) {
 			continue

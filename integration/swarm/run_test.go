@@ -74,8 +74,8 @@ func play(t *testing.T, seed uint64, s setup) {
 	r.note("run", "the calm begins", "", "")
 	// If a failed event has no place to go, it blocks its partition until the repair.
 	if r.takesFailures() && !r.has(parkingLimit) {
-		// A refused topic blocks the outbox, so that much help is needed even in the calm.
-		r.judge(r.person.discardRetired)
+		// A refused message blocks the outbox, so that much help is needed even in the calm.
+		r.judge(r.person.unblockOutbox)
 	}
 
 	r.note("run", "the repair begins", "", "")

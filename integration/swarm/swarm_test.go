@@ -84,7 +84,7 @@ func TestSwarm(t *testing.T) {
 
 // In this seed, SQLite is so busy that deleting a half-done event's claim outlasts the ack deadline.
 func TestSlowWithdrawal(t *testing.T) {
-	require.Contains(t, playInChild(t, 555157326, "store=sqlite final-failure= statement-rollback= "+noCarelessness), "early-commits=on")
+	require.Contains(t, playInChild(t, 555157326, "store=sqlite broker-refusals= final-failure= statement-rollback= "+noCarelessness), "early-commits=on")
 }
 
 // playAll gives each seed a process, so that a panic, a leak or a hang belongs to one seed.
