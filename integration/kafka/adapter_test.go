@@ -30,6 +30,8 @@ type kafkaBroker struct {
 	admin   sarama.ClusterAdmin
 	// configure changes the configuration of later publishers and subscribers.
 	configure func(*sarama.Config)
+	// topicConfig has the settings of later topics.
+	topicConfig map[string]*string
 }
 
 func newKafka(t *testing.T, p shoptest.Place) shoptest.Broker {
@@ -75,7 +77,8 @@ func (k *kafkaBroker) config() *sarama.Config {
 
 func (k *kafkaBroker) Create(t *testing.T, topic string) {
 	t.Helper()
-	require.NoError(t, k.admin.CreateTopic(topic, &sarama.TopicDetail{NumPartitions: k.Partitions, ReplicationFactor: 1}, false))
+	detail := &sarama.TopicDetail{NumPartitions: k.Partitions, ReplicationFactor: 1, ConfigEntries: k.topicConfig}
+	require.NoError(t, k.admin.CreateTopic(topic, detail, false))
 	for partition := range k.Partitions {
 		await.Value(t, nil, func() error {
 			_, err := k.client.GetOffset(topic, partition, sarama.OffsetNewest)

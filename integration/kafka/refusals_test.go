@@ -16,9 +16,12 @@ func TestRepairingAMessageThatIsTooLarge(t *testing.T) {
 			t.Parallel()
 			s, k := setupKafka(t)
 
-			// With a higher limit in the client, it's the server that refuses the message.
-			k.configure = func(c *sarama.Config) { c.Producer.MaxMessageBytes = 4 << 20 }
-			r.Padding, r.Error = 2<<20, sarama.ErrMessageSizeTooLarge.Error()
+			// The topic's limit is below the client's, so it's the server that refuses the message.
+			limit := "10000"
+			k.topicConfig = map[string]*string{"max.message.bytes": &limit}
+			s.Labels += "_small"
+			s.Create(t, s.Labels)
+			r.Padding, r.Error = 20000, sarama.ErrMessageSizeTooLarge.Error()
 
 			shoptest.RefusedMessage(t, s, r)
 		})
