@@ -57,6 +57,7 @@ func (r *run) storm() {
 	every(4, r.person.discardKey, discardKey)
 	every(2, r.person.runFirst, runFirst)
 	every(4, func(*feature) { r.person.discardRetired() }, discardTopic)
+	every(1, r.newOutboxRepairer(), outboxRepairs...)
 	every(7, r.person.pause, pauses)
 	r.sendTraffic()
 	actors.Wait()

@@ -77,6 +77,7 @@ const (
 	corrected kind = "person has corrected"
 	ranFirst  kind = "person has moved it to the front"
 	replayed  kind = "person replays the dead letter"
+	seenAside kind = "person sees its message set aside"
 	// paused lasts from the command pause until the resume. Its detail is the handler.
 	paused       kind = "person has paused and resumed"
 	ranInPause   kind = "ran although the handler had stopped"
