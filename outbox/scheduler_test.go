@@ -228,7 +228,7 @@ func TestRefusedBurstDoesNotFloodTheOutbox(t *testing.T) {
 
 		require.Less(t, s.waiting(t), 50)
 		require.Equal(t, 1000, s.waiting(t)+s.delayed(t))
-		require.NotEmpty(t, publisher.log.With("discard-outbox"))
+		require.NotEmpty(t, publisher.log.With("idempotency set-aside"))
 	})
 }
 

@@ -92,6 +92,7 @@ func TestRefusedLabelHoldsBackOnlyItsOrder(t *testing.T) {
 
 	s.sendEvent("O-1/placed", `{"Address": "`+strings.Repeat("Long Street ", 500)+`"}`)
 	s.sendEvent("O-1/moved", validOrder)
+	s.awaitAnswer("/health", "^200")
 	await.Value(t, "O-1/moved O-1/placed", s.query(shippingLabels))
 	s.sendEvent("O-2/placed", validOrder)
 	await.Value(t, "O-1/moved O-1/placed O-2/placed", s.query(shippingLabels))

@@ -136,9 +136,9 @@ func testShowsMessages(t *testing.T, d dbtest.Driver) {
 	bare, err := Of(t, s).Message(t.Context(), defaultTable, head.Number, 0)
 	require.NoError(t, err)
 	want := outboxes.Message{Number: head.Number, Stamp: head.Stamp, Topic: "labels", UUID: "u", EventID: "é", StoredAt: head.StoredAt, Bytes: 12}
-	require.Equal(t, want, *bare)
+	require.EqualExportedValues(t, want, *bare)
 	want.Metadata, want.Payload, want.IsCut = msg.Metadata, msg.Payload[:3], true
-	require.Equal(t, want, *head)
+	require.EqualExportedValues(t, want, *head)
 
 	column := "payload"
 	if d.Is("MySQL SQLite") {
@@ -152,7 +152,6 @@ func testShowsMessages(t *testing.T, d dbtest.Driver) {
 	require.Nil(t, Head(t, s, defaultTable))
 }
 
-// The scenario does what the log advises.
 func testGoesOnAfterADiscard(key outbox.Option) func(t *testing.T, d dbtest.Driver) {
 	return func(t *testing.T, d dbtest.Driver) {
 		d.Simulate(t, func(t *testing.T) {
@@ -172,7 +171,7 @@ func testGoesOnAfterADiscard(key outbox.Option) func(t *testing.T, d dbtest.Driv
 			require.LessOrEqual(t, len(log.All()), 2, "each instance logs once")
 			head := Head(t, s, name)
 			require.Equal(t, "a1", head.UUID)
-			require.Contains(t, line, fmt.Sprintf("idempotency discard-outbox %s %d", name, head.Number))
+			require.Contains(t, line, fmt.Sprintf("idempotency set-aside %s %d", name, head.Number))
 
 			require.True(t, Discard(t, s, name, head.Number))
 

@@ -2,6 +2,7 @@ package outboxtest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,6 +44,7 @@ func RunRepair(t *testing.T, drivers dbtest.Drivers) {
 		"NeedsItsTable":             withTopics(testNeedsItsTable),
 		"DiscardsWhatIsSetAside":    withTopics(testDiscardsWhatIsSetAside),
 		"MovesALargeMessage":        withTopics(testMovesALargeMessage),
+		"AcceptsTheNameInTheLog":    withTopics(testAcceptsTheNameInTheLog),
 	})
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
 		"PassesAnOpenTransaction": withTopics(testRepairPassesAnOpenTransaction),
@@ -364,6 +366,18 @@ func testDiscardsWhatIsSetAside(t *testing.T, s *topicService) {
 }
 
 // On MariaDB, the message fits into max_allowed_packet in base64, but not in hex.
+// The log names an outbox with its schema, since it can't know which one the CLI will connect to.
+func testAcceptsTheNameInTheLog(t *testing.T, s *topicService) {
+	s.publish(t, goneTopic, "a1")
+	number, schema := s.first(t), cmp.Or(s.schema, "main")+"."
+
+	s.must(t, "set-aside", schema+defaultTable, number)
+	require.Equal(t, 1, s.countAside(t))
+
+	s.must(t, "resend", schema+asideTable, number)
+	require.Zero(t, s.countAside(t))
+}
+
 func testMovesALargeMessage(t *testing.T, s *topicService) {
 	payload := bytes.Repeat([]byte{0xff}, 7<<20)
 	require.NoError(t, s.begin(t, goneTopic, payload, "a1").Commit())

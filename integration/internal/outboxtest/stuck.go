@@ -168,7 +168,7 @@ func testStuckCorrupt(t *testing.T, s stuckService) {
 
 	s.awaitRows(t, 1, "is corrupt")
 	require.Equal(t, "corrupt", s.diagnose(t).Cause)
-	require.Regexp(t, `(?s)Fix the message's row.*discard-outbox idempotency_outbox \d+`, s.status(t))
+	require.Regexp(t, `(?s)Fix the message's row.*set-aside idempotency_outbox \d+`, s.status(t))
 }
 
 func testStuckBacklog(t *testing.T, s stuckService) {
