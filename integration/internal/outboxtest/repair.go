@@ -35,6 +35,7 @@ func RunRepair(t *testing.T, drivers dbtest.Drivers) {
 		"CorrectsInPlace/keyed":     withTopics(testCorrectsInPlace(ByLetter)),
 		"SetsAsideAndResends/keyed": withTopics(testSetsAsideAndResends(ByLetter)),
 		"KeepsATopicInOrder":        withTopics(testKeepsATopicInOrder),
+		"SendsNothingFromTheMiddle": withTopics(testSendsNothingFromTheMiddle),
 		"LosesNothingToAFailure":    withTopics(testLosesNothingToAFailure),
 		"YieldsToAnotherOperator":   withTopics(testYieldsToAnotherOperator),
 		"OutlastsAQueuedMessage":    withTopics(testOutlastsAQueuedMessage),
@@ -57,7 +58,9 @@ func RunRepair(t *testing.T, drivers dbtest.Drivers) {
 		"YieldsToAnErasure":    withTopics(testYieldsToAnErasure),
 		"CopiesThePrivileges":  withTopics(testCopiesThePrivileges),
 		"MovesTheLeaseForward": withTopics(testSetAsideKeepsTheLease),
+		"QuotesTheSchema":      withTopics(testQuotesTheSchema),
 	})
+	drivers.Only("MySQL").Run(t, dbtest.Scenarios{"NamesThePacketLimit": withTopics(testNamesThePacketLimit)})
 	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"RefusesMistakes": withTopics(testRepairRefusesMistakes)})
 }
 
@@ -175,21 +178,21 @@ func testKeepsATopicInOrder(t *testing.T, s *topicService) {
 	uuids := Numbered("a", 210)
 	s.publish(t, goneTopic, append([]string{"delayed"}, uuids...)...)
 	s.publish(t, "labels", "other")
-	interruptAndRepeat := func(verb, firstWrite string, args ...string) {
+	interruptAndRepeat := func(verb, firstWrite string, firstBatch int, args ...string) {
 		ctx, interrupt := context.WithCancel(t.Context())
 		defer interrupt()
 		s.before(firstWrite, interrupt)
 
 		out, err := s.run(ctx, args...)
 		require.ErrorContains(t, err, "run the command again")
-		require.Contains(t, out, verb+" 200 messages")
-		require.Contains(t, s.must(t, args...), verb+" 10 messages")
+		require.Contains(t, out, fmt.Sprintf("%s %d messages", verb, firstBatch))
+		require.Contains(t, s.must(t, args...), fmt.Sprintf("%s %d messages", verb, len(uuids)-firstBatch))
 		require.Equal(t, len(uuids), s.audited(t, args[0]))
 	}
 
-	interruptAndRepeat("Corrected", `^update `, "correct-outbox", defaultTable, "--topic", goneTopic, "--to", "second")
-	interruptAndRepeat("Set aside", deleteStatement, "set-aside", defaultTable, "--topic", "second")
-	interruptAndRepeat("Resent", deleteStatement, "resend", asideTable, "--topic", "second", "--to", "third")
+	interruptAndRepeat("Corrected", `^update `, 200, "correct-outbox", defaultTable, "--topic", goneTopic, "--to", "second")
+	interruptAndRepeat("Set aside", deleteStatement, 10, "set-aside", defaultTable, "--topic", "second")
+	interruptAndRepeat("Resent", deleteStatement, 200, "resend", asideTable, "--topic", "second", "--to", "third")
 
 	broker := NewBroker()
 	Forward(t, s.box, pickyBroker{broker})
@@ -199,6 +202,20 @@ func testKeepsATopicInOrder(t *testing.T, s *topicService) {
 		require.Equal(t, uuid+" third", msg.UUID+" "+msg.Metadata.Get("topic"))
 	}
 	require.Equal(t, 1, countDelayed(t, s.db))
+}
+
+// If the refused message at the front were set aside first, the forwarder would resume in the middle of the topic.
+func testSendsNothingFromTheMiddle(t *testing.T, s *topicService) {
+	uuids := Numbered("a", 210)
+	s.publish(t, "labels", uuids...)
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	s.before(deleteStatement, interrupt)
+
+	_, err := s.run(ctx, "set-aside", defaultTable, "--topic", "labels")
+
+	require.ErrorContains(t, err, "run the command again")
+	RequireForwarded(t, s.box, uuids[:200]...)
 }
 
 // A failed statement rolls the transaction back, just as killing the command does.
@@ -446,6 +463,28 @@ func testCopiesThePrivileges(t *testing.T, s *topicService) {
 	s.must(t, "set-aside", defaultTable, number)
 	s.must(t, "resend", asideTable, number)
 	RequireForwarded(t, s.box, "a1")
+}
+
+func testQuotesTheSchema(t *testing.T, s *topicService) {
+	schema := s.schema + "$$'"
+	dbtest.ExecuteAll(t, s.db, `create schema "`+schema+`"`, `create table "`+schema+`".idempotency_claim ()`)
+	defer dbtest.ExecuteAll(t, s.db, `drop schema "`+schema+`" cascade`)
+
+	Open(t, s.db, outbox.WithSchema(schema))
+
+	require.Zero(t, dbtest.SelectInt(t, s.db, `select count(*) from "`+schema+`".`+asideTable))
+}
+
+func testNamesThePacketLimit(t *testing.T, s *topicService) {
+	s.publish(t, "labels", "a1")
+	s.pool.Rewrite(strings.NewReplacer("@@max_allowed_packet", "10000").Replace)
+	store, err := sqlstore.New(t.Context(), s.pool.DB, s.driver.Dialect, sqlstore.ForOperators())
+	require.NoError(t, err)
+	s.store = store
+
+	refusal := s.refusal(t, "correct-outbox", "--exact", defaultTable, s.first(t), payloadFile(t, strings.Repeat("x", 10000)))
+
+	require.Contains(t, refusal, "max_allowed_packet; shorten the payload")
 }
 
 func testWritesJSON(columnType string) func(t *testing.T, s *topicService) {

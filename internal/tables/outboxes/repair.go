@@ -262,6 +262,9 @@ func (o outbox) explain(err error, privileges string) error {
 	switch {
 	case isDenied(err):
 		return fmt.Errorf("%w: %w; grant %s on %s", ErrCannotRepair, err, privileges, o.name())
+	case errors.Is(err, tables.ErrTooLong):
+		return fmt.Errorf("%w: the message is too large for the MySQL server's max_allowed_packet; "+
+			"shorten the payload or raise that limit", ErrCannotRepair)
 	case isMissing(err):
 		return fmt.Errorf("%w: %w; to create %s, upgrade the service or run outbox.Migrate", ErrCannotRepair, err, o.name())
 	default:

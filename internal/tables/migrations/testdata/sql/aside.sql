@@ -9,13 +9,13 @@ create table if not exists idempotency_outbox_aside (
 	envelope   bytea not null  -- JSON
 );
 
--- Each role gets the privileges that it has on the outbox.
-do $$ declare who text; what text; begin
+-- Each role gets the privileges that it has on the outbox. Its schema's name may contain quotes or dollar signs.
+do $grants$ declare who text; what text; aside text := $name$idempotency_outbox_aside$name$; begin
 	for who, what in
 	select case a.grantee when 0 then 'public' else quote_ident(pg_get_userbyid(a.grantee)) end, a.privilege_type
 	from pg_class c, aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) a
-	where c.oid = to_regclass(regexp_replace('idempotency_outbox_aside', '_aside$', '')) and a.privilege_type in ('SELECT', 'INSERT', 'DELETE')
-	loop execute format('grant %s on %s to %s', what, 'idempotency_outbox_aside', who); end loop; end $$;
+	where c.oid = to_regclass(regexp_replace(aside, '_aside$', '')) and a.privilege_type in ('SELECT', 'INSERT', 'DELETE')
+	loop execute format('grant %s on %s to %s', what, aside, who); end loop; end $grants$;
 
 -- migrations.aside.MySQL
 -- Operators set messages aside here until they resend or discard them. Nothing forwards this table.
