@@ -73,6 +73,19 @@ func TestPageOffersACorrectionFirst(t *testing.T) {
 	}
 }
 
+func TestPageLinksToTheAuditLogOfOutboxes(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.BlockOutbox(t, "labels")
+	require.Contains(t, s.get(t, ""), `href="?changes="`)
+
+	s.post(t, setAside, s.look(t, setAside))
+
+	page := s.get(t, "?changes=")
+	require.Regexp(t, "(?s)Outboxes and calls.*set the message aside", page)
+	require.NotContains(t, page, "Pause")
+}
+
 func TestPageKeepsThePayloadIfOnlyTheTopicChanges(t *testing.T) {
 	t.Parallel()
 	for name, payload := range map[string]string{

@@ -192,8 +192,8 @@ need to fix its data first.`,
 			usage: "run-first SUBSCRIBER ID", flags: "--yes", Run: Operator.Change,
 			summary: "run a parked event before the events that it's waiting behind",
 			details: `Move a parked event ahead of the others with its ordering key, and ask a running instance to run it.
-If it succeeds, the others follow in their current order, including one that needs attention. If it
-fails, they wait behind it. ID is the event ID or the parked event's number.`,
+If it succeeds, the others follow in their current order, even if they had run out of retries. If
+it fails, they wait behind it. ID is the event ID or the parked event's number.`,
 			example: "run-first shipping.create-label order-placed/O-104",
 		},
 		{
@@ -331,7 +331,7 @@ and metadata. FILE and --to correct the message as they do for correct-outbox.`,
 		},
 		{
 			usage: "resend OUTBOX_aside --topic TOPIC", flags: "--to --yes", Run: Operator.RepairTopic,
-			summary: "do that for all of a topic's set-aside messages, in order",
+			summary: "do that for all of a topic's set-aside messages, in the order of their numbers",
 			example: "resend idempotency_outbox_aside --topic labels",
 		},
 		{

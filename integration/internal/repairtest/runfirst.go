@@ -35,6 +35,8 @@ func runFirst(t *testing.T, d dbtest.Driver) {
 	}
 	require.ErrorContains(t, dbtest.ErrorOf(s.try("", "retry", "--yes", "label", "O-1/capture")), "use run-first")
 	require.ErrorContains(t, dbtest.ErrorOf(s.try("", "run-first", "--yes", "label", "O-1/refund")), "isn't waiting behind another")
+	require.Contains(t, s.run("event", "O-1/refund"), "you can run that one first")
+	require.Contains(t, s.run("event", "O-1/capture"), "run this one first")
 	out, err := s.try("no\n", "run-first", "label", "O-1/capture")
 	require.ErrorContains(t, err, "you didn't type yes")
 	require.Contains(t, out, "will overtake 2 events with the same ordering key: O-1/refund, O-1/note.")

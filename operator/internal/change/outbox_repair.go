@@ -25,7 +25,8 @@ var correctOutboxAction = Action{
 		"If an instance is sending it right now, the original may be delivered instead.",
 	Button: "Save correction",
 
-	successText: "The message was corrected, and the outbox will send it in its original place.",
+	successText: "The message was corrected. The outbox shows the old error until its next attempt, " +
+		"when it will send the message in its original place.",
 	auditPhrase: "corrected the message in the outbox",
 	ArgsHelp:    outboxMessageArgs,
 
@@ -38,6 +39,7 @@ var setAsideAction = Action{
 	Question: "Set this message aside?",
 	Consequence: "Later messages will overtake a message that's set aside, even those about the same order or account. " +
 		"It stays in the database until you resend or discard it. " +
+		"If the broker refuses the whole topic, the topic's next message will block the outbox again. " +
 		"If an instance is sending it right now, it may still be delivered.",
 	Button: "Set aside",
 
@@ -53,7 +55,9 @@ var setAsideAction = Action{
 var resendAction = Action{
 	Question: "Resend this message?",
 	Consequence: "A resent message joins the end of the outbox with its original UUID, event ID and metadata, " +
-		"so it arrives after the messages that overtook it. If the broker still refuses it, it blocks the outbox again.",
+		"so it arrives after the messages that overtook it. If a consumer has parked one of those, " +
+		"the resent message may wait behind it until you run it first. " +
+		"If the broker still refuses it, it blocks the outbox again.",
 	Button: "Resend",
 
 	successText: "The message is back in the outbox.",
@@ -93,7 +97,8 @@ func prepareRepair(ctx context.Context, store backend.Reader, c *Change) error {
 			Topic:    msg.Topic,
 			Args:     []string{c.ActionName, c.Owner, c.ID, FilePlaceholder},
 		}
-		c.Consequence += " A payload that you replace isn't kept, so to keep a copy, first run: " + msg.CopyCommand()
+		c.Consequence += " A payload that you replace isn't kept, so to keep a copy, first run: " +
+			msg.CopyCommand() + " > original.json"
 
 		// The diff shows the payload.
 		msg.Payload, msg.Metadata = nil, nil

@@ -15,7 +15,7 @@ import (
 var runFirstAction = Action{
 	Question: "Run this event first, out of order?",
 	Consequence: "A running instance will run this event next. If it succeeds, the other events follow in their " +
-		"current order, including one that needs attention. If it fails, they wait behind it.",
+		"current order, even if they had run out of retries. If it fails, they wait behind it.",
 	Button: "Run first",
 
 	successText: "The event was moved to the front, and a retry was requested.",

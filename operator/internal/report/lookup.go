@@ -128,16 +128,24 @@ func (f Finder) LookupGroup(ctx context.Context, nameOrID, groupID string) *Resu
 	}
 }
 
-// LookupHandler finds a handler's pause and audit records.
+// LookupHandler finds a handler's pause and audit records. Changes to outboxes and calls are recorded
+// under the empty subscriber ID.
 func (f Finder) LookupHandler(ctx context.Context, subscriberID string) *Result {
-	pauses := f.readPauses(ctx, subscriberID)
-
 	// The extra record reveals whether there is another page.
 	limit := f.page*PerPage + 1
 	changes := readSection(ctx, f.sectionReader, changesSection, func(ctx context.Context) ([]audit.Change, error) {
 		return ListChanges(ctx, f.store, subscriberID, limit)
 	})
 
+	if subscriberID == "" {
+		return &Result{
+			Text:         "Outboxes and calls",
+			Lists:        Lists{page: f.page, changes: changes, Missing: f.missing},
+			NotFoundText: "The audit log has no changes to outbox messages or calls.",
+		}
+	}
+
+	pauses := f.readPauses(ctx, subscriberID)
 	return &Result{
 		Text:         subscriberID,
 		IsHandler:    true,
