@@ -9,8 +9,8 @@ create table if not exists idempotency_outbox_aside (
 	envelope   bytea not null  -- JSON
 );
 
--- Each role gets the privileges that it has on the outbox. Its schema's name may contain quotes or dollar signs.
-do $grants$ declare who text; what text; aside text := $name$idempotency_outbox_aside$name$; begin
+-- Each role gets the privileges that it has on the outbox. Its schema's name may contain dollar signs.
+do $grants$ declare who text; what text; aside text := 'idempotency_outbox_aside'; begin
 	for who, what in
 	select case a.grantee when 0 then 'public' else quote_ident(pg_get_userbyid(a.grantee)) end, a.privilege_type
 	from pg_class c, aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) a
