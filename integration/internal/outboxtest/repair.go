@@ -251,7 +251,7 @@ func testLosesNothingToAFailure(t *testing.T, s *topicService) {
 
 // The other operator's change commits after this one has read the message.
 func testYieldsToAnotherOperator(t *testing.T, s *topicService) {
-	other := *s
+	other := &topicService{store: s.store, atPrompt: func() {}}
 	s.publish(t, goneTopic, "a1")
 	number := s.first(t)
 
