@@ -146,8 +146,7 @@ func (s *subscription) hasTimeToRetry(pending *pendingDecode, err error) bool {
 // isMarshalerDown reports whether a failure looks like an outage, because either err is a network
 // error or the marshaler can't decode another delivery.
 func (s *subscription) isMarshalerDown(failed *pendingDecode, err error) bool {
-	var netErr net.Error
-	if errors.As(err, &netErr) {
+	if _, ok := errors.AsType[net.Error](err); ok {
 		return true
 	}
 

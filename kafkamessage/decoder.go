@@ -143,8 +143,7 @@ func (d *decoder) hasWaitedEnough(waited time.Duration, err error) bool {
 // isUnmarshalerDown reports whether err looks like an outage: either it's a network error, or the
 // Unmarshaler now fails on the sample too.
 func (d *decoder) isUnmarshalerDown(err error) bool {
-	var netErr net.Error
-	if errors.As(err, &netErr) {
+	if _, ok := errors.AsType[net.Error](err); ok {
 		return true
 	}
 

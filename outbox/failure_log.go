@@ -217,8 +217,7 @@ func newSeenError(err error, now time.Time) seenError {
 		seen.detail = outboxes.DetailHung
 	}
 
-	var msgErr messageError
-	if errors.As(err, &msgErr) {
+	if msgErr, ok := errors.AsType[messageError](err); ok {
 		seen.offset = msgErr.offset
 	}
 

@@ -82,8 +82,8 @@ func (r *failureReporter) start(ctx context.Context) (stop func()) {
 
 // note schedules err to be saved if it's a [messageError].
 func (r *failureReporter) note(err error) {
-	var msgErr messageError
-	if !errors.As(err, &msgErr) {
+	msgErr, ok := errors.AsType[messageError](err)
+	if !ok {
 		return
 	}
 	attempt := outboxes.Attempt{Number: msgErr.offset, IsHung: errors.Is(err, errPublisherHung)}

@@ -152,8 +152,7 @@ func (p *PostgreSQL) connect(params map[string]string) (*pgconn.PgConn, error) {
 func loginErrorResponse(err error) *pgproto3.ErrorResponse {
 	response := &pgproto3.ErrorResponse{Severity: "FATAL", Code: pgConnectionFailure, Message: err.Error()}
 
-	var pgErr *pgconn.PgError
-	if errors.As(err, &pgErr) {
+	if pgErr, ok := errors.AsType[*pgconn.PgError](err); ok {
 		response.Code = pgErr.Code
 		response.Message = pgErr.Message
 	}

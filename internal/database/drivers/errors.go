@@ -175,8 +175,8 @@ func IsConnectionError(err error) bool {
 		}
 	}
 
-	var netErr net.Error
-	return errors.As(err, &netErr)
+	_, isNetError := errors.AsType[net.Error](err)
+	return isNetError
 }
 
 // Causes returns err and every error that it wraps or joins, in the order that [errors.As] visits

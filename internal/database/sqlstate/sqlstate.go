@@ -118,8 +118,7 @@ func Fault(err error) idempotency.Fault {
 
 	if IsCopyAborted(err) {
 		// The source may have been reading from another database.
-		var source *CopySourceError
-		if errors.As(err, &source) {
+		if source, ok := errors.AsType[*CopySourceError](err); ok {
 			return Fault(source.Cause)
 		}
 		return handler
