@@ -13,7 +13,7 @@ import (
 // strategy safe for concurrent use.
 //
 // A cooperative rebalance revokes a partition only by closing its channel, which a busy consumer
-// isn't reading. A strategy asks Sarama 1.61 for such rebalances through its SupportedProtocols
+// isn't reading. A strategy asks Sarama for such rebalances through its SupportedProtocols
 // method, so the wrapper hides that method. The strategy keeps its name, so that cooperative
 // members still accept this one into their group.
 type eagerStrategy struct {

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
@@ -15,14 +16,15 @@ import (
 type scanFunc func(row []driver.Value, index int, dest any) error
 
 // scanningRows lets pgx scan the destinations that database/sql doesn't support, such as a slice
-// for an array or a struct for JSON. Drivers have been able to do that since Go 1.27, so the
-// ScanColumn method is in a file that earlier versions skip.
+// for an array or a struct for JSON.
 type scanningRows struct {
 	proxyRows
 
 	scanWithDriver scanFunc
 	current        []driver.Value
 }
+
+var _ driver.RowsColumnScanner = (*scanningRows)(nil)
 
 // withDriverScans wraps rows in a [scanningRows] on PostgreSQL. Other databases' drivers would gain
 // nothing, and database/sql locks the connection during ScanColumn, so on SQLite, a [sql.Scanner]
@@ -34,12 +36,37 @@ func (c *conn) withDriverScans(rows proxyRows, scan scanFunc) driver.Rows {
 	return &scanningRows{proxyRows: rows, scanWithDriver: scan}
 }
 
-// NextRow implements driver.RowsColumnScanner.
+// NextRow implements [driver.RowsColumnScanner].
 func (r *scanningRows) NextRow() error {
 	if r.current == nil {
 		r.current = make([]driver.Value, len(r.Columns()))
 	}
 	return r.Next(r.current)
+}
+
+// ScanColumn implements [driver.RowsColumnScanner]. Asking the real driver is slower, so
+// database/sql converts the value whenever pgx would have left that to database/sql too.
+func (r *scanningRows) ScanColumn(scanCtx driver.ScanContext, index int, dest any) error {
+	value := r.current[index]
+
+	if !drivers.PgxScansItself(dest) {
+		err := sql.ConvertAssign(scanCtx, dest, value)
+		if err == nil || !drivers.IsPgxAdapter(dest) {
+			return err
+		}
+	}
+
+	err := r.scanWithDriver(r.current, index, dest)
+	if !errors.Is(err, drivers.ErrPgxUnavailable) {
+		return err
+	}
+
+	// The driver may not be pgx at all, in which case this is what its pool would do.
+	if err := sql.ConvertAssign(scanCtx, dest, value); err != nil {
+		return fmt.Errorf("%w; inside a handler, scan JSON into a []byte and unmarshal it, "+
+			"and scan an array or a range through pgx's pgtype.Map.SQLScanner", err)
+	}
+	return nil
 }
 
 // NextResultSet implements [driver.RowsNextResultSet].

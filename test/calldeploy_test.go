@@ -112,7 +112,7 @@ func TestCallAtAShutdown(t *testing.T) {
 	}
 }
 
-// Go 1.26 escapes the character that replaces invalid UTF-8, and Go 1.27 does not.
+// A stored request may come from Go 1.26, which escapes the character that replaces invalid UTF-8.
 func TestCallInAnotherSpelling(t *testing.T) {
 	t.Parallel()
 	for _, request := range []string{`{"ID":"Gr\ufffd"}`, "{\"ID\":\"Gr\ufffd\"}"} {

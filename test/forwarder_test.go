@@ -11,18 +11,15 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// From Watermill 1.5.3 on, a Forwarder can have any name. Nothing else shows what it is: the router hides its function, and a user's
+// A Forwarder can have any name. Nothing else shows what it is: the router hides its function, and a user's
 // own handler may also read envelopes. So the manual says to leave it out of Install.
 func TestNamedForwarder(t *testing.T) {
 	t.Parallel()
 	inBubble(t, "PassesIfInstallNamesTheOtherHandlers", func(t *testing.T) {
 		// Envelopes have no metadata, so this key would refuse them.
 		b, r, out := setup(t, idempotency.WithKey(idempotency.MetadataKey(idempotency.EventIDMetadata))), newRouter(t), &topic{}
-		// The Watermill of this module has no Config.HandlerName, so the test moves the handler to another name.
-		unused := newRouter(t)
-		_, err := forwarder.NewForwarder(r.channel, out, nil, forwarder.Config{Router: unused.Router})
+		_, err := forwarder.NewForwarder(r.channel, out, nil, forwarder.Config{Router: r.Router, ForwarderTopic: "outbox", HandlerName: "orders_forwarder"})
 		require.NoError(t, err)
-		r.addConsumer("orders_forwarder", "outbox", unused.Handlers()["events_forwarder"])
 		r.addConsumer("create-label", "orders", createLabel)
 		b.Install(r.Router, "create-label")
 		r.start(t)

@@ -24,7 +24,7 @@ jobs:
     needs: list
     runs-on: ubuntu-latest
     container: # The servers come from Debian and conda-forge, and some tests need the rights of root.
-      image: golang:1.26-bookworm # The Makefile downloads the newest Go for the parts that need it.
+      image: golang:1.27-bookworm
       # Killed servers need an init process that reaps them. PostgreSQL and Chromium need more shared memory than the default.
       options: --privileged --init --shm-size=1g
     timeout-minutes: ${{ inputs.minutes }}

@@ -141,15 +141,15 @@ func builtVersions(t *testing.T) map[string][]string {
 func TestGoVersions(t *testing.T) {
 	t.Parallel()
 	read := func(name string) string { return readFile(t, filepath.Join(root, name)) }
-	directive := regexp.MustCompile(`(?m)^go (\d+\.\d+)`)
-	library, clone := directive.FindStringSubmatch(read("go.mod"))[1], directive.FindStringSubmatch(read("go.work"))[1]
-	newest := regexp.MustCompile(`NEWEST_GO := go(\d+\.\d+)`).FindStringSubmatch(read("Makefile"))[1]
+	version := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(read("go.work"))[1]
 
-	require.Contains(t, read("README.md"), "The library needs Go "+library)
-	require.Contains(t, read(".github/workflows/ci.yml"), "golang:"+library)
-	require.Contains(t, read("README.md"), "Go "+clone+" or "+newest+" and `make`")
-	require.Contains(t, read("docs/versions.md"), "| Go | "+clone+", plus "+newest)
-	require.Contains(t, read("CONTRIBUTING.md"), "You need Go "+clone)
+	require.Contains(t, read("go.mod"), "\ngo "+version)
+	require.Contains(t, read("README.md"), "The library needs Go "+version)
+	require.Contains(t, read("README.md"), "Go "+version+" and `make`")
+	require.Contains(t, read(".github/workflows/ci.yml"), "golang:"+version)
+	require.Contains(t, read(".github/workflows/parts.yml"), "golang:"+version)
+	require.Contains(t, read("docs/versions.md"), "| Go | "+version+" |")
+	require.Contains(t, read("CONTRIBUTING.md"), "You need Go "+version)
 }
 
 // pages returns the documentation by path from the root.

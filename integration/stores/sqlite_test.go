@@ -63,7 +63,7 @@ type scannerFunc func() error
 
 func (f scannerFunc) Scan(any) error { return f() }
 
-// On Go 1.27, database/sql locks the connection during the scan if the rows have a ScanColumn method.
+// Package database/sql locks the connection during the scan if the rows have a ScanColumn method.
 func TestScannerQueriesItsTransaction(t *testing.T) {
 	t.Parallel()
 	s := dbtest.Modernc.Open(t)

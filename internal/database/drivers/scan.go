@@ -21,8 +21,8 @@ type pgxTypeMap interface {
 	Scan(oid uint32, format int16, src []byte, dest any) error
 }
 
-// PgxScansItself reports whether pgx scans into dest without database/sql on Go 1.27 and later. It
-// does for slices, arrays, maps and structs, except those that [sql.Rows.Scan] supports.
+// PgxScansItself reports whether pgx scans into dest without database/sql. It does for slices,
+// arrays, maps and structs, except those that [sql.Rows.Scan] supports.
 func PgxScansItself(dest any) bool {
 	value := reflect.ValueOf(dest)
 	isNil := dest == nil || value.Kind() == reflect.Pointer && value.IsNil()

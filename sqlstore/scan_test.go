@@ -1,5 +1,3 @@
-//go:build go1.27
-
 package sqlstore_test
 
 import (
@@ -281,14 +279,10 @@ func TestScanCallsAFailingScannerOnce(t *testing.T) {
 	})
 }
 
-// The pool's result depends on the version, since pgx 5.14 is the first to accept any destination
-// in an SQLScanner.
 func TestScanThroughSQLScanner(t *testing.T) {
 	t.Parallel()
 	b := opener(openPGX).store(t, pgtest.Config(t, 2))
 	const query = `select '{"City": "Lyon"}'::jsonb`
-	var want address
-	wantErr := b.Pool.QueryRowContext(t.Context(), query).Scan(pgtype.NewMap().SQLScanner(&want))
 
 	everywhere(t, b, func(ctx context.Context, place string, db querier) {
 		var got address
@@ -298,8 +292,8 @@ func TestScanThroughSQLScanner(t *testing.T) {
 			require.ErrorContains(t, err, "scan JSON into a []byte", place)
 			return
 		}
-		require.Equal(t, wantErr, err, place)
-		require.Equal(t, want, got, place)
+		require.NoError(t, err, place)
+		require.Equal(t, address{City: "Lyon"}, got, place)
 	})
 }
 
