@@ -39,7 +39,7 @@ func registerTLS(connString string) error {
 func loadTLSConfig(options url.Values) (*tls.Config, error) {
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
 
-	// A missing or invalid value leaves verification on.
+	//nolint:gosec // Only the user can turn verification off. A missing or invalid value leaves it on.
 	config.InsecureSkipVerify, _ = strconv.ParseBool(options.Get("x-tls-insecure-skip-verify"))
 
 	caPEM, err := os.ReadFile(options.Get("x-tls-ca"))

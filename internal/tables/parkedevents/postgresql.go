@@ -75,7 +75,6 @@ type indexScanDialect struct {
 // Begin implements [tables.Dialect]. The idle timeout keeps a frozen instance from holding a name's
 // lock indefinitely.
 func (d indexScanDialect) Begin(ctx context.Context, conn *sql.Conn) error {
-	//nolint:gosec // All parts are constants.
 	statement := tables.BeginOwn +
 		`; set local enable_seqscan = off; set local enable_bitmapscan = off; set local idle_in_transaction_session_timeout = '25s'`
 	if d.durability == mayBeLost {
