@@ -4,6 +4,7 @@ import (
 	"database/sql"
 	"fmt"
 	"sync"
+	"strings"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -87,6 +88,12 @@ func asOnTheRealDriver(t *testing.T, d dbtest.Driver) {
 	}
 	direct, _ := d.Empty(t, 1)
 	want := read(direct)
+	if d.Is("ncruces") {
+		// This driver's ScanColumn returns nil for an empty blob, unlike its Next, which the kit calls.
+		for i := range want {
+			want[i] = strings.ReplaceAll(want[i], "[]uint8(nil)", "[]uint8{}")
+		}
+	}
 
 	runWithPool(t, d, func(db *sql.DB) { require.Equal(t, want, read(db)) })
 }

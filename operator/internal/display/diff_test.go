@@ -109,7 +109,8 @@ func TestDiffIsBounded(t *testing.T) { //nolint:paralleltest // Other tests woul
 		shown := Diff(before, after)
 
 		runtime.ReadMemStats(&end)
-		require.Less(t, end.TotalAlloc-start.TotalAlloc, uint64(8*size), name)
+		// json.Compact may allocate seven times each payload. A slice of all lines would need far more.
+		require.Less(t, end.TotalAlloc-start.TotalAlloc, uint64(16*size), name)
 		require.LessOrEqual(t, len(shown), maxDiffLines+1, name)
 		require.True(t, strings.HasSuffix(shown[len(shown)-1].Text, test.last), name)
 	}
