@@ -3,8 +3,8 @@ package handlertest
 import (
 	"database/sql"
 	"fmt"
-	"sync"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"

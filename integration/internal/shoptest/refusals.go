@@ -2,6 +2,7 @@ package shoptest
 
 import (
 	"encoding/json"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -63,7 +64,7 @@ func RefusedMessage(t *testing.T, s *Shop, r Refusal) {
 		ahead, behind = "a1 b1", " a3"
 	}
 	await.Value(t, 4, func() int { return s.Count(t, "select count(*) from effect where handler = 'create-label'") })
-	s.awaitNotedLabels(t, ahead)
+	s.awaitNotedLabels(t, r, ahead)
 
 	var refused storedLabel
 	await.True(t, func() bool {
@@ -80,7 +81,7 @@ func RefusedMessage(t *testing.T, s *Shop, r Refusal) {
 
 	if r.SetsAside {
 		s.operate(t, "", "set-aside", "--yes", outboxTable, number)
-		s.awaitNotedLabels(t, ahead+behind)
+		s.awaitNotedLabels(t, r, ahead+behind)
 
 		aside := s.firstLabel(t, asideTable)
 		require.Contains(t, aside.Error, r.Error)
@@ -88,10 +89,10 @@ func RefusedMessage(t *testing.T, s *Shop, r Refusal) {
 		require.Equal(t, refused, aside)
 
 		s.operate(t, payload, append([]string{"resend", "--yes", asideTable, number}, correction...)...)
-		s.awaitNotedLabels(t, ahead+behind+" "+refusedOrder)
+		s.awaitNotedLabels(t, r, ahead+behind+" "+refusedOrder)
 	} else {
 		s.operate(t, payload, append([]string{"correct-outbox", "--yes", outboxTable, number}, correction...)...)
-		s.awaitNotedLabels(t, ahead+" "+refusedOrder+behind)
+		s.awaitNotedLabels(t, r, ahead+" "+refusedOrder+behind)
 	}
 
 	await.Value(t, 0, func() int { return s.Count(t, "select count(*) from "+outboxTable) })
@@ -140,11 +141,18 @@ func (s *Shop) newRefusedInstance(t *testing.T, r Refusal) *Instance {
 	return i
 }
 
-// awaitNotedLabels waits until the consumer has had exactly these effects, in this order.
-func (s *Shop) awaitNotedLabels(t *testing.T, want string) {
+// awaitNotedLabels waits until the consumer has had exactly these effects, in this order. A keyed outbox only keeps
+// the order of each customer's labels.
+func (s *Shop) awaitNotedLabels(t *testing.T, r Refusal, want string) {
 	t.Helper()
-	await.Value(t, map[string]int{want: 1}, func() map[string]int {
-		return s.Counts(t, "select string_agg(event_id, ' ' order by number), 1 from effect where handler = 'note-label' group by handler")
+	labels, order := strings.Fields(want), "number"
+	if r.IsKeyed {
+		slices.SortStableFunc(labels, func(a, b string) int { return strings.Compare(a[:1], b[:1]) })
+		order = "left(event_id, 1), number"
+	}
+
+	await.Value(t, map[string]int{strings.Join(labels, " "): 1}, func() map[string]int {
+		return s.Counts(t, "select string_agg(event_id, ' ' order by "+order+"), 1 from effect where handler = 'note-label' group by handler")
 	})
 }
 
