@@ -13,8 +13,9 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// slowWork outlasts both the Timeout and the grace period of these tests.
-const slowWork = time.Minute
+// slowWork outlasts both the Timeout and the grace period of these tests. It stays below the
+// minute after which a handler is logged as stuck.
+const slowWork = 50 * time.Second
 
 type traceKey struct{}
 
