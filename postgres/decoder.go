@@ -65,11 +65,21 @@ type decoder struct {
 	// adopted lists the types that are up to date in own, which may have others from earlier results.
 	adopted []uint32
 
+	// plans has an entry for each column, so that only the first row's scan has to be planned.
+	plans []columnPlan
+
 	isBorrowing    bool
 	hasUnknownType bool
 
 	// isExposed is set if the handler has asked for own, and may keep it.
 	isExposed bool
+}
+
+// columnPlan scans a column into destinations of one type.
+type columnPlan struct {
+	pgtype.ScanPlan
+
+	destType reflect.Type
 }
 
 // newDecoder must be called with conn.mu held. Close the decoder when the result has been read.
@@ -83,11 +93,36 @@ func newDecoder(conn *connTypes, fields []pgconn.FieldDescription) *decoder {
 
 	for _, field := range fields {
 		d.adopt(field.DataTypeOID)
+		d.plans = append(d.plans, columnPlan{})
 	}
 
 	// The first call builds an index, so that adoptDefaults only has to read it.
 	conn.TypeForValue(nil)
 	return d
+}
+
+// scan decodes a row into dests, as the rows of a pool do.
+func (d *decoder) scan(fields []pgconn.FieldDescription, row [][]byte, dests []any) error {
+	if len(dests) != len(fields) {
+		// This only returns pgx's own error.
+		return pgx.ScanRow(d.own, fields, row, dests...)
+	}
+
+	plans := d.plans
+	for i, dest := range dests {
+		if dest == nil {
+			continue
+		}
+
+		if destType := reflect.TypeOf(dest); destType != plans[i].destType {
+			d.adoptDefaults(destType)
+			plans[i] = columnPlan{ScanPlan: d.own.PlanScan(fields[i].DataTypeOID, fields[i].Format, dest), destType: destType}
+		}
+		if err := plans[i].Scan(row[i], dest); err != nil {
+			return pgx.ScanArgError{ColumnIndex: i, FieldName: fields[i].Name, Err: err}
+		}
+	}
+	return nil
 }
 
 // adopt makes the decoder handle a type, and the types it contains, as the connection does.
@@ -164,25 +199,23 @@ func isStateless(value any) bool {
 	return t.Size() == 0 && t.PkgPath() == reflect.TypeFor[pgtype.Map]().PkgPath()
 }
 
-// adoptDefaults copies the connection's RegisterDefaultPgType settings for the destinations of a
+// adoptDefaults copies the connection's RegisterDefaultPgType settings for the destination of a
 // scan. pgx falls back on those if it doesn't know a column's type.
-func (d *decoder) adoptDefaults(dests []any) {
+func (d *decoder) adoptDefaults(destType reflect.Type) {
 	if !d.hasUnknownType {
 		return
 	}
 
-	for _, dest := range dests {
-		for t := reflect.TypeOf(dest); t != nil && t.Kind() == reflect.Pointer && t.Name() == ""; t = t.Elem() {
-			value := reflect.Zero(t).Interface()
-			want, hasDefault := d.conn.TypeForValue(value)
-			if !hasDefault {
-				continue
-			}
+	for t := destType; t.Kind() == reflect.Pointer && t.Name() == ""; t = t.Elem() {
+		value := reflect.Zero(t).Interface()
+		want, hasDefault := d.conn.TypeForValue(value)
+		if !hasDefault {
+			continue
+		}
 
-			d.adopt(want.OID)
-			if got, ok := d.own.TypeForValue(value); !ok || got.OID != want.OID {
-				d.own.RegisterDefaultPgType(value, want.Name)
-			}
+		d.adopt(want.OID)
+		if got, ok := d.own.TypeForValue(value); !ok || got.OID != want.OID {
+			d.own.RegisterDefaultPgType(value, want.Name)
 		}
 	}
 }
@@ -201,7 +234,7 @@ func (d *decoder) close() {
 		d.conn.borrowers.Add(-1)
 	}
 	if !d.isExposed {
-		*d = decoder{own: d.own, conn: d.conn, adopted: d.adopted[:0]}
+		*d = decoder{own: d.own, conn: d.conn, adopted: d.adopted[:0], plans: d.plans[:0]}
 		d.conn.spare.Store(d)
 	}
 }

@@ -23,61 +23,44 @@ type bufferedRows struct {
 	// decoder is nil once there are no more rows to decode.
 	decoder *decoder
 
+	// current holds a row's values in wire format, where nil is NULL. It's nil if there's no
+	// current row.
+	current [][]byte
+
 	fields    []pgconn.FieldDescription
 	tag       pgconn.CommandTag
-	current   rawRow
-	remaining []rawRow
+	remaining packedRows
 	err       error
 }
 
 var _ pgx.Rows = (*bufferedRows)(nil)
 
-// rawRow holds a row's values in wire format. A nil value is NULL.
-type rawRow [][]byte
-
 // bufferRows reads rows to the end and closes them. The event's type map must be locked.
 func bufferRows(event *tx, rows pgx.Rows) *bufferedRows {
 	r := &bufferedRows{conn: rows.Conn(), event: event, fields: slices.Clone(rows.FieldDescriptions())}
 	for rows.Next() {
-		r.remaining = append(r.remaining, cloneRow(rows.RawValues()))
+		r.remaining.push(rows.RawValues())
 	}
 	rows.Close()
 
 	r.tag = rows.CommandTag()
 	r.err = rows.Err()
-	if len(r.remaining) > 0 && r.err == nil {
+	if !r.remaining.isEmpty() && r.err == nil {
 		r.decoder = newDecoder(event.types, r.fields)
 	}
 	return r
 }
 
-// cloneRow makes a deep copy, because pgx reuses the memory for the next row.
-func cloneRow(values [][]byte) rawRow {
-	size := 0
-	for _, value := range values {
-		size += len(value)
-	}
-
-	row := make(rawRow, len(values))
-	data := make([]byte, 0, size)
-	for i, value := range values {
-		if value != nil {
-			start := len(data)
-			data = append(data, value...)
-			row[i] = slices.Clip(data[start:])
-		}
-	}
-	return row
-}
-
 func (r *bufferedRows) Next() bool {
-	if len(r.remaining) == 0 || r.err != nil {
+	if r.remaining.isEmpty() || r.err != nil {
 		r.Close()
 		return false
 	}
 
-	r.current = r.remaining[0]
-	r.remaining = r.remaining[1:]
+	if r.current == nil {
+		r.current = make([][]byte, len(r.fields))
+	}
+	r.remaining.pop(r.current)
 	return true
 }
 
@@ -98,8 +81,7 @@ func (r *bufferedRows) Scan(dest ...any) error {
 		return r.err
 	}
 
-	r.decoder.adoptDefaults(dest)
-	r.err = pgx.ScanRow(r.decoder.own, r.fields, r.current, dest...)
+	r.err = r.decoder.scan(r.fields, r.current, dest)
 	return r.err
 }
 
@@ -121,7 +103,7 @@ func (r *bufferedRows) Values() ([]any, error) {
 		case field.Format == pgx.TextFormatCode:
 			values[i] = string(raw)
 		default:
-			values[i] = raw
+			values[i] = slices.Clone(raw)
 		}
 		if r.err != nil {
 			return nil, r.err
@@ -132,7 +114,7 @@ func (r *bufferedRows) Values() ([]any, error) {
 
 func (r *bufferedRows) Close() {
 	r.current = nil
-	r.remaining = nil
+	r.remaining = packedRows{}
 	if r.decoder != nil {
 		r.decoder.close()
 		r.decoder = nil

@@ -46,3 +46,73 @@ func TestRowsWithoutACurrentRow(t *testing.T) {
 		require.ErrorContains(t, err, "no current row")
 	})
 }
+
+// The rows span many chunks, and some are larger than a chunk.
+func TestLargeResultMatchesThePools(t *testing.T) {
+	t.Parallel()
+	b := open(t, pgtest.Config(t, 2))
+
+	for _, query := range []string{
+		`select n, nullif(n % 3, 0), repeat('x', case when n % 500 = 0 then 70000 else n % 300 end), ''::bytea
+			from generate_series(1, 3000) n`,
+		"select from generate_series(1, 3)",
+	} {
+		collect := func(rows pgx.Rows, err error) [][]any {
+			require.NoError(t, err)
+			values, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) ([]any, error) { return row.Values() })
+			require.NoError(t, err)
+			return values
+		}
+		want := collect(b.pool.Query(t.Context(), query))
+
+		require.NoError(t, b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
+			require.Equal(t, want, collect(tx.Query(ctx, query)))
+			return nil
+		}))
+	}
+}
+
+func TestScanFollowsEachRowsDestinations(t *testing.T) {
+	t.Parallel()
+	b := open(t, pgtest.Config(t, 2))
+
+	require.NoError(t, b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
+		rows, err := tx.Query(ctx, "select generate_series(1, 4)")
+		require.NoError(t, err)
+		defer rows.Close()
+
+		var number int
+		var text string
+		for _, dest := range []any{nil, &number, &text} {
+			require.True(t, rows.Next())
+			require.NoError(t, rows.Scan(dest))
+		}
+		require.Equal(t, 2, number)
+		require.Equal(t, "3", text)
+
+		require.True(t, rows.Next())
+		require.ErrorAs(t, rows.Scan(new(bool)), new(pgx.ScanArgError))
+		return nil
+	}))
+}
+
+//nolint:paralleltest // Allocations are counted for the whole process.
+func TestLargeResultAllocatesNothingPerRow(t *testing.T) {
+	const count = 20_000
+	b := open(t, pgtest.Config(t, 2))
+
+	require.NoError(t, b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
+		allocations := testing.AllocsPerRun(1, func() {
+			var n, sum int64
+			rows, _ := tx.Query(ctx, "select generate_series(1, $1::bigint)", count)
+			_, err := pgx.ForEachRow(rows, []any{&n}, func() error {
+				sum += n
+				return nil
+			})
+			require.NoError(t, err)
+			require.EqualValues(t, count*(count+1)/2, sum)
+		})
+		require.Less(t, allocations, count/20.0)
+		return nil
+	}))
+}
