@@ -28,13 +28,16 @@ func newMessageContext(
 	recordKey []byte,
 	slot *slot,
 ) (context.Context, context.CancelCauseFunc) {
-	return context.WithCancelCause(&messageContext{
-		Context:   context.WithoutCancel(parent),
+	ctx := &messageContext{
+		Context:   parent,
 		record:    d.entry.record,
 		delivery:  d,
 		slot:      slot,
 		recordKey: recordKey,
-	})
+	}
+
+	// If messageContext wrapped the result of WithoutCancel, every lookup of a value would allocate.
+	return context.WithCancelCause(context.WithoutCancel(ctx))
 }
 
 // Value implements [context.Context].
