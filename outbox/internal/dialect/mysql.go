@@ -144,27 +144,44 @@ func (m mySQL) insertRows(ctx context.Context, tx *sql.Tx, envelopes [][]byte, e
 		valueSuffix = ", " + extra.valueSQL
 	}
 
-	rows := make([]string, len(envelopes))
+	rows := make([]mySQLRow, len(envelopes))
 	for i, envelope := range envelopes {
-		rows[i] = "(utc_timestamp(6), " + mySQLBytes(envelope) + valueSuffix + ")"
+		rows[i] = mySQLRow{before: "utc_timestamp(6)", envelope: envelope, after: valueSuffix}
 	}
-
-	query := m.expand("insert into {table} (created_at, envelope%s) values %s", columnSuffix, strings.Join(rows, ", "))
-	return m.runInsert(ctx, tx, query)
+	return m.runInsert(ctx, tx, m.table+" (created_at, envelope"+columnSuffix+")", rows)
 }
 
-// mySQLBytes returns an SQL expression for data.
-func mySQLBytes(data []byte) string {
-	return "from_base64(_binary'" + base64.StdEncoding.EncodeToString(data) + "')"
+// mySQLRow is a row of an INSERT: an envelope, and the SQL for the values around it.
+type mySQLRow struct {
+	before   string
+	envelope []byte
+	after    string
 }
 
-// runInsert runs an INSERT, unless it's too long for the server.
-func (m mySQL) runInsert(ctx context.Context, q Querier, query string) error {
-	if len(query) > m.maxStatementBytes {
+// runInsert inserts rows into a table's columns, unless the statement would be too long for the
+// server. The statement can be large, so it's measured first, and built in one piece.
+func (m mySQL) runInsert(ctx context.Context, q Querier, target string, rows []mySQLRow) error {
+	const rowSyntax = "(, from_base64(_binary'')), "
+
+	start := "insert into " + target + " values "
+	size := len(start) - len(", ")
+	for _, row := range rows {
+		size += len(rowSyntax) + len(row.before) + base64.StdEncoding.EncodedLen(len(row.envelope)) + len(row.after)
+	}
+	if size > m.maxStatementBytes {
 		return ErrTooLarge
 	}
 
-	return execute(ctx, q, query)
+	query := append(make([]byte, 0, size), start...)
+	for i, row := range rows {
+		if i > 0 {
+			query = append(query, ", "...)
+		}
+		query = append(query, "("+row.before+", from_base64(_binary'"...)
+		query = base64.StdEncoding.AppendEncode(query, row.envelope)
+		query = append(query, "')"+row.after+")"...)
+	}
+	return execute(ctx, q, string(query))
 }
 
 // storeLocationLifetime is how long it can take the outbox to notice that a store's pool has moved

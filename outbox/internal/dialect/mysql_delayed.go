@@ -42,7 +42,7 @@ func (d mySQLDelayed) Insert(ctx context.Context, tx any, messages []EncodedMess
 		return Location{}, err
 	}
 
-	if err := d.outbox.runInsert(ctx, sqlTx, d.buildInsert(messages)); err != nil {
+	if err := d.insertRows(ctx, sqlTx, messages); err != nil {
 		return Location{}, err
 	}
 
@@ -50,20 +50,19 @@ func (d mySQLDelayed) Insert(ctx context.Context, tx any, messages []EncodedMess
 }
 
 func (d mySQLDelayed) InsertInOwnTx(ctx context.Context, conn *sql.Conn, messages []EncodedMessage) error {
-	return d.outbox.runInsert(ctx, conn, d.buildInsert(messages))
+	return d.insertRows(ctx, conn, messages)
 }
 
-// buildInsert converts the due times to the database's clock, as [DelayedTable] explains.
-func (d mySQLDelayed) buildInsert(messages []EncodedMessage) string {
-	const row = "(timestamp '%s.5' + interval round(timestampdiff(microsecond, '%s', utc_timestamp(6)) / 1e6) second, %s)"
+// insertRows converts the due times to the database's clock, as [DelayedTable] explains.
+func (d mySQLDelayed) insertRows(ctx context.Context, q Querier, messages []EncodedMessage) error {
+	const dueAt = "timestamp '%s.5' + interval round(timestampdiff(microsecond, '%s', utc_timestamp(6)) / 1e6) second"
 
 	now := time.Now().UTC().Format(tables.MySQLTimeLayout)
-	rows := make([]string, len(messages))
+	rows := make([]mySQLRow, len(messages))
 	for i, msg := range messages {
-		rows[i] = fmt.Sprintf(row, msg.DueAt.UTC().Format(time.DateTime), now, mySQLBytes(msg.Envelope))
+		rows[i] = mySQLRow{before: fmt.Sprintf(dueAt, msg.DueAt.UTC().Format(time.DateTime), now), envelope: msg.Envelope}
 	}
-
-	return "insert into " + d.TableName() + " (due_at, envelope) values " + strings.Join(rows, ", ")
+	return d.outbox.runInsert(ctx, q, d.TableName()+" (due_at, envelope)", rows)
 }
 
 func (d mySQLDelayed) Peek(ctx context.Context, conn *sql.Conn) (bool, error) {

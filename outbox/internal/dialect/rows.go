@@ -4,6 +4,8 @@ import (
 	"database/sql"
 	"math"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
 // RowID identifies a message in the table. The offset alone isn't enough, because offsets repeat if
@@ -16,10 +18,24 @@ type RowID struct {
 
 // Message is a message that has been read from the table.
 type Message struct {
-	RowID
+	Entry
 
-	// Envelope is an [outboxes.Envelope] encoded as JSON.
-	Envelope []byte
+	// Envelope is valid unless ParseErr says why the stored bytes are corrupt.
+	Envelope outboxes.Envelope
+	ParseErr error
+}
+
+// Scan implements [sql.Scanner] for the stored envelope. Parsing the driver's own bytes saves a copy
+// of each message. A corrupt envelope isn't an error, since the messages before it can still go out.
+func (m *Message) Scan(column any) error {
+	stored, _ := column.([]byte)
+	if text, isText := column.(string); isText {
+		stored = []byte(text)
+	}
+
+	m.Size = len(stored)
+	m.Envelope, m.ParseErr = outboxes.ParseEnvelope(stored)
+	return nil
 }
 
 // Exists is false for the zero value, which stands for a message that wasn't found in the table.

@@ -44,7 +44,7 @@ func execAffected(ctx context.Context, q Querier, statement string, args ...any)
 // queryMessages runs a query that selects each message's offset, stamp and envelope.
 func queryMessages(ctx context.Context, q Querier, query string, args ...any) ([]Message, error) {
 	scan := func(rows *sql.Rows, stored *Message) error {
-		return rows.Scan(&stored.Offset, &stored.Stamp, &stored.Envelope)
+		return rows.Scan(&stored.Offset, &stored.Stamp, stored)
 	}
 	return tables.QueryAll(ctx, q, scan, query, args...)
 }

@@ -1,0 +1,55 @@
+package outboxes
+
+import (
+	"bytes"
+	"encoding/json"
+	jsonv2 "encoding/json/v2"
+	"fmt"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+)
+
+// MaxMessageSize limits a message's payload and metadata together. It's more than the 512 MiB that
+// RabbitMQ can be configured to accept, and keeps the envelope below the gigabyte that PostgreSQL and
+// SQLite allow. Beyond that, their drivers' errors would look like an outage.
+const MaxMessageSize = 600 << 20
+
+// envelopeFormat is that of Watermill's forwarder, which uses encoding/json. That package's kind of
+// errors would take a second pass over each envelope.
+var envelopeFormat = jsonv2.JoinOptions(json.DefaultOptionsV1(), json.ReportErrorsWithLegacySemantics(false))
+
+// Envelope is the stored form of a message.
+type Envelope struct {
+	Topic    string           `json:"destination_topic"`
+	UUID     string           `json:"uuid"`
+	Payload  []byte           `json:"payload"`
+	Metadata message.Metadata `json:"metadata"`
+}
+
+// ParseEnvelope is the inverse of [Envelope.Encode]. The result shares no memory with stored.
+func ParseEnvelope(stored []byte) (Envelope, error) {
+	var e Envelope
+	err := jsonv2.Unmarshal(stored, &e, envelopeFormat)
+	return e, err
+}
+
+// Encode returns the envelope as JSON, or an error if it exceeds [MaxMessageSize].
+func (e Envelope) Encode() ([]byte, error) {
+	size := len(e.Topic) + len(e.UUID) + len(e.Payload)
+	for name, value := range e.Metadata {
+		size += len(name) + len(value)
+	}
+	if size > MaxMessageSize {
+		return nil, fmt.Errorf("the message has %d bytes, but an outbox stores at most %d MiB; "+
+			"store the data elsewhere and publish a reference to it", size, MaxMessageSize>>20)
+	}
+
+	// A buffer that has to grow takes more than twice the memory. Base64 adds a third to the size, and
+	// the encoder keeps another quarter free.
+	const syntaxSize = 128
+	var buf bytes.Buffer
+	buf.Grow(size + size*3/4 + syntaxSize)
+
+	err := jsonv2.MarshalWrite(&buf, e, envelopeFormat)
+	return buf.Bytes(), err
+}
