@@ -55,6 +55,9 @@ var (
 	uncertainCallsDesc = newDesc("uncertain_calls",
 		"Number of external calls that have no recorded response and may or may not have been executed. "+
 			"Capped at 1,000.")
+
+	callRecordsDesc = newDesc("call_records",
+		"Number of records of external calls, which are kept until you run purge-calls. Large counts are estimates.")
 )
 
 // Gauges for parked events.
@@ -139,6 +142,7 @@ var gaugeDescs = []*prometheus.Desc{
 	oldestUnpublishedDesc,
 	pausedAtDesc,
 	uncertainCallsDesc,
+	callRecordsDesc,
 
 	parkedEventsDesc,
 	parkedBytesDesc,

@@ -32,6 +32,7 @@ func TestEmptyValuesChangeNothing(t *testing.T) {
 		"discard-group billing _", "discard-group _ GROUP", "dismiss-group billing _", "dismiss-group _ GROUP", "dismiss billing _",
 		"discard-parked billing _", "discard-parked _ 1", "discard-key billing _", "retry-all _", "run-first billing _", "skip billing _", "skip _ parked/1",
 		"forget billing _", "forget _ final/1", "forget _ --since 2020-01-01T00:00:00Z", "forget _ --since 2020-01-01T00:00:00Z --final-failures",
+		"purge-calls _ --older-than 30d",
 		"discard-outbox idempotency_outbox _", "discard-outbox _ 1", "discard-outbox idempotency_outbox --topic _", "discard-outbox _ --topic labels",
 	} {
 		args := strings.Fields(strings.ReplaceAll(line, "GROUP", group))

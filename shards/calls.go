@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
 // BeginCall implements [idempotency.CallLedger].
@@ -65,4 +66,18 @@ func (s *Store) ForgetCall(ctx context.Context, id idempotency.CallID) (deleted 
 		return false, err
 	}
 	return shard.ForgetCall(ctx, id)
+}
+
+// CountCalls returns the approximate number of call records. It's meant only for the library's own
+// use.
+func (s *Store) CountCalls(ctx context.Context) (total int64, _ error) {
+	counts, err := stores.Gather(ctx, s, allShards, func(ctx context.Context, db stores.Database) ([]int64, error) {
+		count, err := db.Queries.CountCalls(ctx)
+		return []int64{count}, err
+	})
+
+	for _, count := range counts {
+		total += count
+	}
+	return total, err
 }

@@ -55,6 +55,7 @@ func (r *run) storm() {
 	every(6, r.beginOutage, databaseOutage, badPublisher, badProvider)
 	every(1, r.person.act, retryByHand, retryByHand, discard, correct, skip, settle, purge)
 	every(4, r.person.discardKey, discardKey)
+	every(2, r.person.purgeCalls, purgeCalls)
 	every(2, r.person.runFirst, runFirst)
 	every(4, func(*feature) { r.person.discardRetired() }, discardTopic)
 	every(1, r.newOutboxRepairer(), outboxRepairs...)

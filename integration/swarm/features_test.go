@@ -175,6 +175,7 @@ var (
 	skip        = toggle("skip")
 	settle      = toggle("settle").onlyIf(having(badProvider))
 	purge       = toggle("purge").onlyIf(having(retention))
+	purgeCalls  = toggle("purge-calls").onlyIf(having(call))
 	pauses      = choice("pause", off, "on", "on", "on").onlyIf(having(withPause))
 
 	// The checks of discard-key take the order of a queue from its numbers, which run-first upsets.

@@ -64,6 +64,9 @@ func play(t *testing.T, seed uint64, s setup) {
 	if r.has(retention) {
 		r.processPastEvents()
 	}
+	if r.has(purgeCalls) {
+		r.makePastPayments()
+	}
 	r.instances = append(r.instances, r.start())
 	if r.has(twoInstances) {
 		r.instances = append(r.instances, r.start())

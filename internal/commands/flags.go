@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -27,10 +28,14 @@ type Flags struct {
 	Since     time.Time
 	SinceText string
 
+	// OlderThan is zero without --older-than.
+	OlderThan time.Duration
+
 	// Outboxes has an empty name for the default outbox.
 	Outboxes []string
 
-	wantsHelp bool
+	wantsHelp     bool
+	olderThanText string
 
 	// given names the flags on the command line, including those with an empty value.
 	given []string
@@ -51,6 +56,7 @@ func newFlagSet(f *Flags) *flag.FlagSet {
 		"\thide payloads, metadata, call requests and responses, and errors' details")
 	set.BoolVar(&f.Delays, "delays", false, "\twith --outbox, include the table for each outbox's delayed messages")
 	set.StringVar(&f.SinceText, "since", "", " TIME\tstart at this past time, which needs a time zone, as in "+exampleTime)
+	set.Func("older-than", " AGE\ta number of days, such as 400d, and at least 7d", setOnce(&f.olderThanText))
 	set.Func("topic", " TOPIC\tthe exact name of the topic", setOnce(&f.Topic))
 	set.Func("to", " TOPIC\tsend to this topic instead", setOnce(&f.NewTopic))
 	set.Bool("final-failures", false, "\tonly the events whose OnFinalFailure callback has run")
@@ -161,6 +167,27 @@ func (f *Flags) resolve() (err error) {
 		return errors.New("--delays needs an outbox; add --outbox, or --outbox=NAME if it has a name")
 	case slices.Contains(f.given, "--since"):
 		f.Since, err = parseSince(f.SinceText)
+	case f.olderThanText != "":
+		f.OlderThan, err = parseAge(f.olderThanText)
 	}
 	return err
+}
+
+// parseAge parses the value of --older-than. Days are the only unit, so that "6m" can't be taken
+// for months.
+func parseAge(text string) (time.Duration, error) {
+	// By default, Kafka can redeliver an event for this long.
+	const minDays = 7
+
+	// With 16 bits, the duration can't overflow.
+	number, hasUnit := strings.CutSuffix(text, "d")
+	days, err := strconv.ParseUint(number, 10, 16)
+	if err != nil || !hasUnit {
+		return 0, fmt.Errorf("--older-than needs a number of days, such as 400d, but got %q", text)
+	}
+	if days < minDays {
+		return 0, fmt.Errorf("--older-than must be at least %dd, since a late event would repeat its call; "+
+			"choose an age that's longer than an operation key can take to come back", minDays)
+	}
+	return time.Duration(days) * 24 * time.Hour, nil
 }

@@ -19,6 +19,7 @@ type Operator interface {
 	Correct(ctx context.Context) error
 	ForgetSince(ctx context.Context) error
 	ForgetFinalFailures(ctx context.Context) error
+	PurgeCalls(ctx context.Context) error
 	RepairTopic(ctx context.Context) error
 	DiscardTopic(ctx context.Context) error
 }
@@ -288,6 +289,15 @@ should receive, as JSON. Afterward, retry or replay the events that are waiting 
 because if the call did go through, it will be executed twice. NAME and KEY are the call's name and
 operation key. Afterward, retry or replay the events that are waiting for the call.`,
 			example: "not-executed payment.capture O-104",
+		},
+		{
+			usage: "purge-calls NAME --older-than AGE", flags: "--yes", Run: Operator.PurgeCalls,
+			summary: "delete the records of old calls, whose operation keys can no longer come back",
+			details: `Delete the records of the calls named NAME that have a response and are older than AGE. A call is
+made again if its operation key comes back afterward, so choose AGE as docs/tables.md describes.
+While events are unfinished, AGE is counted back from the oldest one. Without --yes, the command
+first shows how many records it would delete.`,
+			example: "purge-calls payment.capture --older-than 400d",
 		},
 		{
 			usage: "discard SUBSCRIBER ID", flags: "--yes", Run: Operator.Change,

@@ -68,6 +68,7 @@ func TestPrometheus(t *testing.T) {
 		`time() - idempotency_oldest_claim_timestamp_seconds > 20 * 86400 - 60`,
 		`time() - idempotency_oldest_unpublished_timestamp_seconds > 3600`,
 		`idempotency_uncertain_calls == 1`,
+		`idempotency_call_records == 1`,
 		`idempotency_store_up == 1`,
 		`ALERTS{alertname="IdempotencyConflict", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyDeadLetter"}`,

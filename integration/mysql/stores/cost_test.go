@@ -41,6 +41,10 @@ func TestCost(t *testing.T) {
 		t.Parallel()
 		meterMySQL(t, options).LongPurge(t)
 	})
+	t.Run("LongCallPurge", func(t *testing.T) {
+		t.Parallel()
+		meterMySQL(t, options).LongCallPurge(t, 20_000)
+	})
 	t.Run("NewHandler", func(t *testing.T) {
 		t.Parallel()
 		costtest.NewHandler(t, func(t *testing.T) *costtest.Meter { return meterMySQL(t, options) })

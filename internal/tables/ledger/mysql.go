@@ -6,6 +6,10 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 // last column reports whether the call is in progress.
 const mySQLSelectCall = `select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)`
 
+// mySQLIsExpired holds for a call that a purge with the cutoff $1 deletes. With "answer is not
+// null", the server could choose the index of open calls, and read every answered call in it.
+const mySQLIsExpired = `if(answer is null, false, begun_at < cast($1 as datetime(6)) and held_until < cast($1 as datetime(6)))`
+
 // mySQLStatements returns the SQL for MySQL and Vitess. See [Statements] for what each statement
 // does and takes. Any names after a statement are placeholders that it must contain; see
 // [tables.Filler].
@@ -48,11 +52,19 @@ func mySQLStatements(fill tables.Filler) Statements {
 			from {schema}idempotency_call
 			where answer is null and $1 in ('', name) and begun_at <= utc_timestamp(6) - interval $2 second order by begun_at limit $3`),
 
-		// MySQL only counts rows whose values change. Setting held_until makes the row count even
+		// MySQL only counts rows whose values change. Setting held_until also makes the row count
 		// if the answer is the same as before.
 		answerCallByHand: fill(`update {schema}idempotency_call set answer = $1, held_until = utc_timestamp(6) where name = $2 and call_key = $3`),
 
 		forgetCall: fill(`delete from {schema}idempotency_call
 			where name = $1 and call_key = $2 and answer is null and held_until <= utc_timestamp(6)`),
+
+		callPage: fill(`select call_key, ` + mySQLIsExpired + `
+			from {schema}idempotency_call force index (primary) where name = $2 and call_key > $3 order by call_key limit $4`),
+
+		purgePage: fill(`delete from {schema}idempotency_call
+			where ` + mySQLIsExpired + ` and name = $2 and call_key > $3 and call_key <= $4`),
+
+		now: `select concat(utc_timestamp(6))`,
 	}
 }

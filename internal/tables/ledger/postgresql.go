@@ -11,6 +11,9 @@ const postgreSQLSelectCall = `select name, key, request, answer, to_json(begun_a
 // empty, and read every call that an outage has left open.
 const postgreSQLIsOpen = `num_nulls(answer) = 1`
 
+// postgreSQLIsExpired holds for a call that a purge with the cutoff $1 deletes.
+const postgreSQLIsExpired = `answer is not null and begun_at < $1 and held_until < $1`
+
 func postgreSQLStatements(fill tables.Filler) Statements {
 	return Statements{
 		beginCall: []string{fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until) values ($1, $2, $3, $4, now() + make_interval(secs => $5))
@@ -38,9 +41,17 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 		openCalls: fill(postgreSQLSelectCall + `
 			from {schema}idempotency_call where answer is null and $1 in ('', name) and begun_at <= now() - make_interval(secs => $2) order by begun_at limit $3`),
 
-		answerCallByHand: fill(`update {schema}idempotency_call set answer = $1 where name = $2 and key = $3`),
+		answerCallByHand: fill(`update {schema}idempotency_call set answer = $1, held_until = now() where name = $2 and key = $3`),
 
 		forgetCall: fill(`delete from {schema}idempotency_call
 			where name = $1 and key = $2 and ` + postgreSQLIsOpen + ` and held_until <= now()`),
+
+		callPage: fill(`select key, ` + postgreSQLIsExpired + `
+			from {schema}idempotency_call where name = $2 and key > $3 order by key limit $4`),
+
+		purgePage: fill(`delete from {schema}idempotency_call
+			where ` + postgreSQLIsExpired + ` and name = $2 and key > $3 and key <= $4`),
+
+		now: `select to_json(now())`,
 	}
 }

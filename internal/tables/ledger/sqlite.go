@@ -11,6 +11,9 @@ const sqliteNow = "strftime(" + sqliteTimeFormat + ", 'now')"
 // sqliteSelectCall has the [callColumns]. The last column reports whether the call is in progress.
 const sqliteSelectCall = `select name, key, request, answer, begun_at, attempts, answer is null and held_until > ` + sqliteNow
 
+// sqliteIsExpired holds for a call that a purge with the cutoff $1 deletes.
+const sqliteIsExpired = `answer is not null and begun_at < $1 and held_until < $1`
+
 func sqliteStatements(tables.Filler) Statements {
 	return Statements{
 		beginCall: []string{`insert into main.idempotency_call as c (name, key, request, holder, held_until)
@@ -40,10 +43,18 @@ func sqliteStatements(tables.Filler) Statements {
 			from main.idempotency_call
 			where answer is null and $1 in ('', name) and begun_at <= ` + sqliteNowPlus("-$2") + ` order by begun_at limit $3`,
 
-		answerCallByHand: `update main.idempotency_call set answer = $1 where name = $2 and key = $3`,
+		answerCallByHand: `update main.idempotency_call set answer = $1, held_until = ` + sqliteNow + ` where name = $2 and key = $3`,
 
 		forgetCall: `delete from main.idempotency_call
 			where name = $1 and key = $2 and answer is null and held_until <= ` + sqliteNow,
+
+		callPage: `select key, ` + sqliteIsExpired + `
+			from main.idempotency_call where name = $2 and key > $3 order by key limit $4`,
+
+		purgePage: `delete from main.idempotency_call
+			where ` + sqliteIsExpired + ` and name = $2 and key > $3 and key <= $4`,
+
+		now: `select ` + sqliteNow,
 	}
 }
 

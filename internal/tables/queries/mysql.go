@@ -100,6 +100,12 @@ func mySQLStatements(fill tables.Filler) Statements {
 
 		countUpTo: fill(`select count(*) from (select 1 ` + fromBatch + ` limit $4) few`),
 
+		countCalls: fill(`select count(*) from (select 1 from {schema}idempotency_call limit {maxCountedCalls}) few`),
+
+		callEstimate: fill(`select 1 from {schema}idempotency_call`),
+
+		forgets: fill(`select subscriber_id, position, concat(changed_at) ` + fromForgets),
+
 		lastProcessed: fill(`select concat(claimed_at) from {schema}idempotency_claim force index (idempotency_claim_age)
 			where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
 	}

@@ -123,6 +123,12 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 
 		countUpTo: fill(`select count(*) from (select 1 ` + fromBatch + ` order by claimed_at limit $4) few`),
 
+		countCalls: fill(`select count(*) from (select 1 from {schema}idempotency_call limit {maxCountedCalls}) few`),
+
+		callEstimate: fill(`select reltuples::bigint from pg_class where oid = to_regclass('{schema}idempotency_call')`),
+
+		forgets: fill(`select subscriber_id, position, to_json(changed_at) ` + fromForgets),
+
 		name: `select current_database()::text`,
 
 		lastProcessed: fill(`select to_json(claimed_at) from {schema}idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),

@@ -20,6 +20,9 @@
 //   - LastProcessed reads one claim, plus those of any events that operators have discarded since.
 //   - Stats reads all unpublished messages, and up to 1,000 claims for each subscriber, or 16,000
 //     on SQLite.
+//   - CountCalls reads up to 1,000 calls, or 2,000 on SQLite.
+//
+// Only a purge of calls reads more: all calls of its name, and the audit log for ListForgets.
 //
 // Run ANALYZE after importing claims, because PostgreSQL and MariaDB may scan a whole table for as
 // long as their statistics say that it's empty.

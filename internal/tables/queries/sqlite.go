@@ -98,6 +98,19 @@ func sqliteStatements(fill tables.Filler) Statements {
 
 		countUpTo: `select count(*) from (select 1 ` + fromBatch + ` limit $4) few`,
 
+		countCalls: fill(`select count(*) from (select 1 from {schema}idempotency_call limit {maxCountedCalls}) few`),
+
+		// SQLite has no row count. This splits the range of row IDs into 1,000 parts, and checks
+		// one ID in each. Its place in the part varies, since several call names may take turns.
+		callEstimate: `with recursive probe (i) as (select 0 union all select i + 1 from probe where i < 999),
+				bounds (low, high) as (select (select min(rowid) from main.idempotency_call), (select max(rowid) from main.idempotency_call)),
+				ids (low, span) as materialized (select low, high - low + 1 from bounds)
+			select sum(span * exists (
+				select 1 from main.idempotency_call where rowid = low + (i * span + i * i * 2654435761 % span) / 1000
+			)) / 1000 from ids, probe`,
+
+		forgets: fill(`select subscriber_id, position, changed_at ` + fromForgets),
+
 		name: `select file from pragma_database_list where name = 'main'`,
 
 		lastProcessed: `select claimed_at from main.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`,

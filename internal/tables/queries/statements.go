@@ -88,6 +88,15 @@ type Statements struct {
 	// a LIKE pattern for topics to exclude.
 	lastProcessed string
 
+	// countCalls counts the calls, up to [maxCountedCalls].
+	countCalls string
+
+	// callEstimate returns the approximate number of calls. On MySQL, it's only explained.
+	callEstimate string
+
+	// forgets returns the rows of [Queries.ListForgets].
+	forgets string
+
 	// name returns the database's name. It's empty on MySQL, where the schema is the database.
 	name string
 }
@@ -100,6 +109,7 @@ func limitPlaceholders() tables.Placeholders {
 		"sampleSize":       strconv.Itoa(sampleSize),
 		"halfSampleOffset": strconv.Itoa(sampleSize/2 - 1),
 		"claimsPerSample":  strconv.Itoa(claimsPerSample),
+		"maxCountedCalls":  strconv.Itoa(maxCountedCalls),
 		"mySQLMaxCounted":  strconv.Itoa(mySQLMaxCounted),
 		"sqliteMaxCounted": strconv.Itoa(sqliteMaxCounted),
 	}

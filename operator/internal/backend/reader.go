@@ -66,6 +66,17 @@ func (r Reader) Failed(ctx context.Context, eventID string, limit int) ([]idempo
 	return failureLog.Failed(ctx, eventID, limit)
 }
 
+// CountCalls returns the approximate number of call records, or 0 for a custom store.
+func (r Reader) CountCalls(ctx context.Context) (int64, error) {
+	counter, ok := stores.Find[interface {
+		CountCalls(ctx context.Context) (int64, error)
+	}](r.store)
+	if !ok {
+		return 0, nil
+	}
+	return counter.CountCalls(ctx)
+}
+
 // HasDatabases reports whether [Gather] has anything to query. A custom store has no databases.
 func (r Reader) HasDatabases() bool {
 	_, ok := stores.Find[stores.Source](r.store)

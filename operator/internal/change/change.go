@@ -2,7 +2,8 @@
 // web UI and the CLI that can write.
 //
 // [Change] describes the steps, and [Actions] lists the kinds of change. The bulk changes that only
-// the CLI offers have their own types: [ClaimRange], [FailedClaims] and [TopicChange].
+// the CLI offers have their own types: [ClaimRange], [FailedClaims], [OldCalls] and
+// [TopicChange].
 package change
 
 import (

@@ -25,13 +25,14 @@ type statusJSON struct {
 	Outboxes           []report.Outbox                `json:"Outboxes,omitempty"`
 	SetAside           []report.OutboxMessage         `json:"SetAside,omitempty"`
 	HasForbiddenOutbox bool                           `json:"HasClosedOutbox,omitempty"`
+	CallRecords        int64                          `json:"CallRecords,omitempty"`
 	Missing            []string                       `json:"Missing"`
 	Database           string                         `json:"Database,omitempty"`
 	FlowError          string                         `json:"FlowError,omitempty"`
 	RateError          string                         `json:"RateError,omitempty"`
 }
 
-func newStatusJSON(s *report.Status, database string) statusJSON {
+func newStatusJSON(s *report.Status, database string, callRecords int64) statusJSON {
 	var missing []string
 	for _, section := range s.Missing {
 		missing = append(missing, section.String())
@@ -53,6 +54,7 @@ func newStatusJSON(s *report.Status, database string) statusJSON {
 		Outboxes:           s.Outboxes,
 		SetAside:           s.SetAside,
 		HasForbiddenOutbox: s.HasForbiddenOutbox,
+		CallRecords:        callRecords,
 		Missing:            missing,
 		Database:           database,
 		FlowError:          s.FlowError,

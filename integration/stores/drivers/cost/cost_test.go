@@ -45,6 +45,14 @@ func TestCost(t *testing.T) {
 		t.Parallel()
 		meterPostgreSQL(t).LongPurge(t)
 	})
+	t.Run("PostgreSQLLongCallPurge", func(t *testing.T) {
+		t.Parallel()
+		meterPostgreSQL(t).LongCallPurge(t, 20_000)
+	})
+	t.Run("SQLiteLongCallPurge", func(t *testing.T) {
+		t.Parallel()
+		meterSQLite(t).LongCallPurge(t, 20_000)
+	})
 	t.Run("SQLite", func(t *testing.T) {
 		t.Parallel()
 		meterSQLite(t).Grow(t)

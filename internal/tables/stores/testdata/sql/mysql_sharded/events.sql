@@ -122,6 +122,17 @@ update `shop`.idempotency_call set answer = $1, held_until = utc_timestamp(6) wh
 delete from `shop`.idempotency_call
 	where name = $1 and call_key = $2 and answer is null and held_until <= utc_timestamp(6);
 
+-- ledger.Statements.callPage
+select call_key, if(answer is null, false, begun_at < cast($1 as datetime(6)) and held_until < cast($1 as datetime(6)))
+	from `shop`.idempotency_call force index (primary) where name = $2 and call_key > $3 order by call_key limit $4;
+
+-- ledger.Statements.purgePage
+delete from `shop`.idempotency_call
+	where if(answer is null, false, begun_at < cast($1 as datetime(6)) and held_until < cast($1 as datetime(6))) and name = $2 and call_key > $3 and call_key <= $4;
+
+-- ledger.Statements.now
+select concat(utc_timestamp(6));
+
 -- failurelog.Statements.saveFailure
 insert into `shop`.idempotency_failure (shard_key, subscriber_id, event_id, topic, outcome, error, failed_at) values ({shardKey}, $1, $2, $3, $4, $5, utc_timestamp(6))
 	on duplicate key update topic = $3, outcome = $4, error = $5, failed_at = utc_timestamp(6), times = times + 1;
@@ -241,6 +252,15 @@ select count(*) from (select 1 from `shop`.idempotency_claim c force index (idem
 -- queries.Statements.lastProcessed
 select concat(claimed_at) from `shop`.idempotency_claim force index (idempotency_claim_age)
 	where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1;
+
+-- queries.Statements.countCalls
+select count(*) from (select 1 from `shop`.idempotency_call limit 1000) few;
+
+-- queries.Statements.callEstimate
+select 1 from `shop`.idempotency_call;
+
+-- queries.Statements.forgets
+select subscriber_id, position, concat(changed_at) from `shop`.idempotency_change where shard_key = '0' and action in ('forget', 'forget-since') and changed_at > $1;
 
 -- polls.Statements.pauses
 rollback and no chain no release;

@@ -130,11 +130,22 @@ select name, key, request, answer, to_json(begun_at), attempts, answer is null a
 	from shop.idempotency_call where answer is null and $1 in ('', name) and begun_at <= now() - make_interval(secs => $2) order by begun_at limit $3;
 
 -- ledger.Statements.answerCallByHand
-update shop.idempotency_call set answer = $1 where name = $2 and key = $3;
+update shop.idempotency_call set answer = $1, held_until = now() where name = $2 and key = $3;
 
 -- ledger.Statements.forgetCall
 delete from shop.idempotency_call
 	where name = $1 and key = $2 and num_nulls(answer) = 1 and held_until <= now();
+
+-- ledger.Statements.callPage
+select key, answer is not null and begun_at < $1 and held_until < $1
+	from shop.idempotency_call where name = $2 and key > $3 order by key limit $4;
+
+-- ledger.Statements.purgePage
+delete from shop.idempotency_call
+	where answer is not null and begun_at < $1 and held_until < $1 and name = $2 and key > $3 and key <= $4;
+
+-- ledger.Statements.now
+select to_json(now());
 
 -- failurelog.Statements.saveFailure
 insert into shop.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
@@ -242,6 +253,15 @@ select count(*) from (select 1 from shop.idempotency_claim where subscriber_id =
 
 -- queries.Statements.lastProcessed
 select to_json(claimed_at) from shop.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1;
+
+-- queries.Statements.countCalls
+select count(*) from (select 1 from shop.idempotency_call limit 1000) few;
+
+-- queries.Statements.callEstimate
+select reltuples::bigint from pg_class where oid = to_regclass('shop.idempotency_call');
+
+-- queries.Statements.forgets
+select subscriber_id, position, to_json(changed_at) from shop.idempotency_change where action in ('forget', 'forget-since') and changed_at > $1;
 
 -- queries.Statements.name
 select current_database()::text;

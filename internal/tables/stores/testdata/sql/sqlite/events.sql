@@ -95,11 +95,22 @@ select name, key, request, answer, begun_at, attempts, answer is null and held_u
 	where answer is null and $1 in ('', name) and begun_at <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by begun_at limit $3;
 
 -- ledger.Statements.answerCallByHand
-update main.idempotency_call set answer = $1 where name = $2 and key = $3;
+update main.idempotency_call set answer = $1, held_until = strftime('%Y-%m-%dT%H:%M:%fZ', 'now') where name = $2 and key = $3;
 
 -- ledger.Statements.forgetCall
 delete from main.idempotency_call
 	where name = $1 and key = $2 and answer is null and held_until <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now');
+
+-- ledger.Statements.callPage
+select key, answer is not null and begun_at < $1 and held_until < $1
+	from main.idempotency_call where name = $2 and key > $3 order by key limit $4;
+
+-- ledger.Statements.purgePage
+delete from main.idempotency_call
+	where answer is not null and begun_at < $1 and held_until < $1 and name = $2 and key > $3 and key <= $4;
+
+-- ledger.Statements.now
+select strftime('%Y-%m-%dT%H:%M:%fZ', 'now');
 
 -- failurelog.Statements.saveFailure
 insert into main.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
@@ -198,6 +209,20 @@ select count(*) from (select 1 from main.idempotency_claim where subscriber_id =
 
 -- queries.Statements.lastProcessed
 select claimed_at from main.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1;
+
+-- queries.Statements.countCalls
+select count(*) from (select 1 from main.idempotency_call limit 1000) few;
+
+-- queries.Statements.callEstimate
+with recursive probe (i) as (select 0 union all select i + 1 from probe where i < 999),
+	bounds (low, high) as (select (select min(rowid) from main.idempotency_call), (select max(rowid) from main.idempotency_call)),
+	ids (low, span) as materialized (select low, high - low + 1 from bounds)
+	select sum(span * exists (
+	select 1 from main.idempotency_call where rowid = low + (i * span + i * i * 2654435761 % span) / 1000
+	)) / 1000 from ids, probe;
+
+-- queries.Statements.forgets
+select subscriber_id, position, changed_at from main.idempotency_change where action in ('forget', 'forget-since') and changed_at > $1;
 
 -- queries.Statements.name
 select file from pragma_database_list where name = 'main';

@@ -1,0 +1,63 @@
+package queries
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+)
+
+// maxCountedCalls is the number of calls at which [Queries.CountCalls] stops counting.
+const maxCountedCalls = 1000
+
+// fromForgets selects the audit entries of the CLI's forget command that were made after $1.
+const fromForgets = `from {schema}idempotency_change where {ifSharded shard_key = '0' and }action in ('forget', 'forget-since') and changed_at > $1`
+
+// CountCalls returns the number of call records. From 1,000 up on a shard, it's an estimate. If a
+// shard is down, it returns the other shards' total along with the error.
+func (q *Queries) CountCalls(ctx context.Context) (int64, error) {
+	var total int64
+	err := q.eachShard(ctx, func(shard *Queries) error {
+		count, err := shard.readNumber(ctx, q.countCalls)
+		if count == maxCountedCalls {
+			// A proxy may not support EXPLAIN, and the count is still right as a lower bound.
+			estimate, _ := shard.estimateCalls(ctx)
+			count = max(count, estimate)
+		}
+
+		total += count
+		return err
+	})
+	return total, tables.WrapError("count calls", err)
+}
+
+func (q *Queries) estimateCalls(ctx context.Context) (int64, error) {
+	switch q.tables.Dialect.(type) {
+	case tables.MySQL, tables.Vitess:
+		sizes, err := q.explain(ctx, []string{q.callEstimate})
+		return sumOf(sizes), err
+	default:
+		return q.readNumber(ctx, q.callEstimate)
+	}
+}
+
+func (q *Queries) readNumber(ctx context.Context, query string) (number int64, err error) {
+	err = q.tables.Read(ctx, query, nil, tables.EachRow(func(row *sql.Rows) error { return row.Scan(&number) }))
+	return number, err
+}
+
+// ListForgets returns the subscriber, position and time of each audit entry that says that an
+// operator deleted claims after the given time. Unlike the audit log's own queries, it fails if the
+// role may not read the log.
+func (q *Queries) ListForgets(ctx context.Context, after time.Time) ([]audit.Change, error) {
+	var changes []audit.Change
+	err := q.tables.Read(ctx, q.forgets, []any{q.tables.FormatTime(after)}, tables.EachRow(func(row *sql.Rows) error {
+		var c audit.Change
+		err := row.Scan(&c.SubscriberID, &c.Position, tables.Timestamp{To: &c.ChangedAt})
+		changes = append(changes, c)
+		return err
+	}))
+	return changes, tables.WrapError("read audit log", err)
+}
