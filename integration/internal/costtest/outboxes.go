@@ -81,17 +81,25 @@ func (m *Meter) discardTopic(t *testing.T, backlog, catalogue int) {
 
 	var selection *outboxes.Selection
 	onePass := 2 * (backlog + 2*perTable)
+	recorder := outboxes.Recorder{
+		Table:    m.parts.Audit,
+		Author:   &audit.Author{},
+		Describe: func(outboxes.Message) audit.Subject { return audit.Subject{} },
+	}
 	m.checkReads(t, []Operation{
+		{"Correct a message", 2 * catalogue, func() error {
+			first, err := m.parts.Outboxes.Message(ctx, name, outboxes.FirstMessage, outboxes.NoContent)
+			if err != nil {
+				return err
+			}
+			return dbtest.ErrorOf(m.parts.Outboxes.Repair(ctx, name, *first, outboxes.Repair{Topic: "gone"}, recorder))
+		}},
 		{"SelectTopic", onePass + catalogue, func() (err error) {
 			selection, err = m.parts.Outboxes.SelectTopic(ctx, name, "gone", func(outboxes.Message) error { return nil })
 			return err
 		}},
 		{"Discard a topic", onePass + 20*perTable, func() error {
-			return selection.Discard(ctx, outboxes.Recorder{
-				Table:    m.parts.Audit,
-				Author:   &audit.Author{},
-				Describe: func(outboxes.Message) audit.Subject { return audit.Subject{} },
-			})
+			return selection.Discard(ctx, recorder)
 		}},
 	})
 	require.EqualValues(t, 2*perTable, selection.Changed)

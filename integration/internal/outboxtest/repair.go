@@ -45,6 +45,7 @@ func RunRepair(t *testing.T, drivers dbtest.Drivers) {
 		"NeedsItsTable":             withTopics(testNeedsItsTable),
 		"DiscardsWhatIsSetAside":    withTopics(testDiscardsWhatIsSetAside),
 		"MovesALargeMessage":        withTopics(testMovesALargeMessage),
+		"Pages":                     withTopics(testChangesATopicInPages),
 		"AcceptsTheNameInTheLog":    withTopics(testAcceptsTheNameInTheLog),
 	})
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
@@ -58,6 +59,7 @@ func RunRepair(t *testing.T, drivers dbtest.Drivers) {
 		"YieldsToAnErasure":    withTopics(testYieldsToAnErasure),
 		"CopiesThePrivileges":  withTopics(testCopiesThePrivileges),
 		"MovesTheLeaseForward": withTopics(testSetAsideKeepsTheLease),
+		"LimitsBytes":          withTopics(testLimitsBytesOfCompressedMessages),
 		"QuotesTheSchema":      withTopics(testQuotesTheSchema),
 	})
 	drivers.Only("MySQL").Run(t, dbtest.Scenarios{"NamesThePacketLimit": withTopics(testNamesThePacketLimit)})
@@ -202,6 +204,61 @@ func testKeepsATopicInOrder(t *testing.T, s *topicService) {
 		require.Equal(t, uuid+" third", msg.UUID+" "+msg.Metadata.Get("topic"))
 	}
 	require.Equal(t, 1, countDelayed(t, s.db))
+}
+
+// One message in five is for the topic.
+func testChangesATopicInPages(t *testing.T, s *topicService) {
+	const messages = 420
+	_, envelope := s.columns()
+
+	var rows []string
+	for i := range 5 * messages {
+		topic := "labels"
+		if i%5 == 0 {
+			topic = "old"
+		}
+		row := fmt.Sprintf(`'{"destination_topic":"%s","uuid":"a%d"}'`, topic, i)
+		if s.driver.Is("PostgreSQL") {
+			row += ", '', '1'"
+		} else if s.driver.Is("MySQL") {
+			row += ", utc_timestamp(6)"
+		}
+		rows = append(rows, "("+row+")")
+	}
+	if s.driver.Is("PostgreSQL") {
+		envelope += ", uuid, transaction_id"
+	} else if s.driver.Is("MySQL") {
+		envelope += ", created_at"
+	}
+	dbtest.ExecuteAll(t, s.db, "insert into idempotency_outbox ("+envelope+") values "+strings.Join(rows, ", "))
+
+	path := filepath.Join(t.TempDir(), "copy.json")
+	for _, args := range [][]string{
+		{"correct-outbox", defaultTable, "--topic", "old", "--to", "new"},
+		{"set-aside", defaultTable, "--topic", "new"},
+		{"resend", asideTable, "--topic", "new"},
+		{"discard-outbox", defaultTable, "--topic", "new", "--save", path},
+	} {
+		sent, first := 0, s.first(t)
+		s.pool.Rewrite(func(statement string) string {
+			sent++
+			if args[0] == "set-aside" && strings.Contains(statement, "delete ") && s.first(t) != first {
+				t.Error("the first message must be set aside last")
+			}
+			return statement
+		})
+
+		s.must(t, args...)
+
+		t.Logf("%s: %d statements", args[0], sent)
+		require.LessOrEqual(t, sent, 110, args[0])
+		require.Equal(t, messages, s.audited(t, args[0]))
+	}
+
+	s.requireRows(t, 4*messages, 0, messages)
+	for i, msg := range readSaved(t, path) {
+		require.Equal(t, fmt.Sprint("a", 5*i), msg.UUID)
+	}
 }
 
 // If the refused message at the front were set aside first, the forwarder would resume in the middle of the topic.
@@ -485,6 +542,23 @@ func testNamesThePacketLimit(t *testing.T, s *topicService) {
 	refusal := s.refusal(t, "correct-outbox", "--exact", defaultTable, s.first(t), payloadFile(t, strings.Repeat("x", 10000)))
 
 	require.Contains(t, refusal, "max_allowed_packet; shorten the payload")
+
+	// Each of these messages fits into a packet, but their page doesn't.
+	for _, uuid := range Numbered("b", 5) {
+		require.NoError(t, s.begin(t, goneTopic, make([]byte, 3000), uuid).Commit())
+	}
+	s.must(t, "correct-outbox", defaultTable, "--topic", goneTopic, "--to", "new")
+	require.Contains(t, s.must(t, "discard-outbox", defaultTable, "--topic", "new"), "Discarded 5 messages")
+}
+
+// PostgreSQL compresses these messages, so the sizes that it lists are far too small.
+func testLimitsBytesOfCompressedMessages(t *testing.T, s *topicService) {
+	require.NoError(t, s.begin(t, goneTopic, make([]byte, 1200<<10), "a1", "a2", "a3").Commit())
+	updates := s.pool.Count("^update ")
+
+	s.must(t, "correct-outbox", defaultTable, "--topic", goneTopic, "--to", "new")
+
+	require.EqualValues(t, 2, updates.Load())
 }
 
 func testWritesJSON(columnType string) func(t *testing.T, s *topicService) {

@@ -12,9 +12,10 @@ import (
 )
 
 const (
-	// These limit a batch. A message that's larger than maxBatchBytes gets a batch of its own.
-	maxBatchMessages = 200
-	maxBatchBytes    = 4 << 20
+	// A pass over a table reads up to maxScannedMessages at a time. A transaction changes fewer,
+	// since the service may be waiting for its locks. [tables.Pages] also limits the bytes of both.
+	maxScannedMessages = 1000
+	maxChangedMessages = 200
 
 	// batchReadTimeout limits each query. A pass over a whole table has no deadline.
 	batchReadTimeout = time.Minute
@@ -57,36 +58,29 @@ type numberRange struct {
 
 // eachBatch divides a table into batches, and calls do for each one in order.
 func (t *Tables) eachBatch(ctx context.Context, table messageTable, do func(numberRange) error) error {
+	type listedMessage struct{ number, bytes int64 }
+
 	var last int64
 	for {
-		var batches []numberRange
-		var listed, batchBytes int
-		err := t.readBatch(ctx, table, table.listSizes, []any{last, maxBatchMessages}, func(row *sql.Rows) error {
-			previous := last
-			var size int
-			if err := row.Scan(&last, &size); err != nil {
-				return err
-			}
-
-			if listed == 0 || batchBytes+size > maxBatchBytes {
-				batches = append(batches, numberRange{after: previous})
-				batchBytes = 0
-			}
-			batches[len(batches)-1].last = last
-			batchBytes += size
-			listed++
-			return nil
+		var listed []listedMessage
+		err := t.readBatch(ctx, table, table.listSizes, []any{last, maxScannedMessages}, func(row *sql.Rows) error {
+			var msg listedMessage
+			err := row.Scan(&msg.number, &msg.bytes)
+			listed = append(listed, msg)
+			return err
 		})
 		if err != nil {
 			return err
 		}
 
-		for _, batch := range batches {
+		for _, page := range tables.Pages(listed, maxScannedMessages, func(m listedMessage) int64 { return m.bytes }) {
+			batch := numberRange{after: last, last: page[len(page)-1].number}
 			if err := do(batch); err != nil {
 				return err
 			}
+			last = batch.last
 		}
-		if listed < maxBatchMessages {
+		if len(listed) < maxScannedMessages {
 			return nil
 		}
 	}

@@ -146,13 +146,26 @@ func (r Repair) edit(envelope Envelope) ([]byte, error) {
 }
 
 func (t *Tables) replaceEnvelopes(ctx context.Context, conn tables.Conn, table messageTable, msgs []lockedMessage) error {
+	statement, args := t.bindMessages(t.updateEnvelopes, messagesOf(msgs))
+
+	var cases []string
 	for _, msg := range msgs {
-		_, err := conn.ExecContext(ctx, table.render(t.replaceEnvelope), t.envelopeArg(msg), msg.Number, msg.Stamp)
-		if err != nil {
-			return table.explain(err, "UPDATE")
-		}
+		cases = append(cases, fmt.Sprintf(t.envelopeCase, len(args)+1, len(args)+2))
+		args = append(args, msg.Number, t.envelopeArg(msg))
 	}
-	return nil
+	statement = tables.Placeholders{"cases": strings.Join(cases, " ")}.Expand(statement)
+
+	_, err := conn.ExecContext(ctx, table.render(statement), args...)
+	if errors.Is(err, tables.ErrTooLong) && len(msgs) > 1 {
+		// The server's packets are smaller than a page. Nothing was sent, so the transaction can go
+		// on.
+		middle := len(msgs) / 2
+		if err := t.replaceEnvelopes(ctx, conn, table, msgs[:middle]); err != nil {
+			return err
+		}
+		return t.replaceEnvelopes(ctx, conn, table, msgs[middle:])
+	}
+	return table.explain(err, "UPDATE")
 }
 
 func (t *Tables) setAside(

@@ -15,10 +15,13 @@ type repairStatements struct {
 	// insertWaiting is followed by rows that take an envelope.
 	insertWaiting insertStatement
 
-	// replaceEnvelope stores the envelope $1 in the message with the number $2 and the stamp $3. It
-	// must leave the stamp alone, or a forwarder with ordering keys would take the message for a new
-	// one, and put it behind the others.
-	replaceEnvelope string
+	// updateEnvelopes takes the arguments of [Tables.bindMessages], and an envelopeCase for each
+	// message in {cases}. It must leave the stamps alone, or a forwarder with ordering keys would
+	// take the messages for new ones, and put them behind the others.
+	updateEnvelopes string
+
+	// envelopeCase is a format for the positions of two parameters, a number and its new envelope.
+	envelopeCase string
 }
 
 // insertStatement inserts several rows. On sharded Vitess, each row also takes a shard key.
@@ -40,7 +43,8 @@ var postgreSQLRepairs = repairStatements{
 		row:  `(?::{payloadType}, gen_random_uuid(), json_build_object(), pg_current_xact_id())`,
 	},
 
-	replaceEnvelope: `update {table} set payload = $1::{payloadType} where "offset" = $2 and ` + PostgreSQLStamp + ` = $3`,
+	updateEnvelopes: `update {table} set payload = case "offset" {cases} end where ` + isListedOnPostgreSQL(`"offset"`, PostgreSQLStamp),
+	envelopeCase:    `when $%d then $%d::{payloadType}`,
 }
 
 // MySQL gets envelopes in base64, as it does from the outbox. In hex, one that fit into
@@ -59,7 +63,9 @@ var mySQLRepairs = repairStatements{
 	},
 
 	// DEFAULT recomputes the size, whether or not its column is generated.
-	replaceEnvelope: `update {table} set envelope = from_base64($1), size = default where id = $2 and ` + MySQLStamp + ` = $3`,
+	updateEnvelopes: `update {table} force index (primary) set envelope = case id {cases} end, size = default
+		where id in ({numbers}) and (id, ` + MySQLStamp + `) in ({pairs})`,
+	envelopeCase: `when $%d then from_base64($%d)`,
 }
 
 var sqliteRepairs = repairStatements{
@@ -72,5 +78,7 @@ var sqliteRepairs = repairStatements{
 	},
 	insertWaiting: insertStatement{into: `{table} (envelope)`, row: `(?)`},
 
-	replaceEnvelope: `update {table} set envelope = $1 where id = $2 and ` + SQLiteStamp + ` = $3`,
+	updateEnvelopes: `update {table} set envelope = case id {cases} end
+		where id in ({numbers}) and (id, ` + SQLiteStamp + `) in (values {pairs})`,
+	envelopeCase: `when $%d then $%d`,
 }

@@ -37,7 +37,7 @@ start transaction read write;
 commit;
 
 -- SelectTopic
-/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, length(envelope) from `shop`.idempotency_outbox where id > 0 order by id limit 200;
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, length(envelope) from `shop`.idempotency_outbox where id > 0 order by id limit 1000;
 
 -- SelectTopic
 /*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), envelope, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)
