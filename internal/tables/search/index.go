@@ -13,7 +13,8 @@ import (
 // there are hundreds. Later batches grow to save round trips.
 const (
 	initialBatchSize = 500
-	maxBatchSize     = 16_000
+	batchGrowth      = 4
+	maxBatchSize     = 32_000
 )
 
 // afterAllGroups sorts after every valid UTF-8 string.

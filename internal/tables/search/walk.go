@@ -114,6 +114,6 @@ func (w indexWalk[T]) searchBatch(ctx context.Context, reader reader, cursor *cu
 	}
 
 	cursor.position = lowerBound
-	cursor.batchSize = min(2*cursor.batchSize, maxBatchSize)
+	cursor.batchSize = min(batchGrowth*cursor.batchSize, maxBatchSize)
 	return nil
 }
