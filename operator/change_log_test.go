@@ -16,12 +16,12 @@ import (
 func TestPartlyFailedBulkChangeIsLoggedWithItsError(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	s.fail(t, "order/7", "no rate")
-	s.fail(t, "order/8", "no rate")
+	s.Exec(t, `insert into idempotency_failure (subscriber_id, event_id, topic, outcome, error)
+		select 'billing', i, 'orders', 'failed', 'no rate' from generate_series(1, 202) i`)
 	s.Exec(t, `create sequence deletions`)
 	s.Exec(t, `create function refuse() returns trigger language plpgsql as $$ begin raise 'deletion failed'; end $$`)
 	s.Exec(t, `create trigger refuse before delete on idempotency_failure for each row
-		when (nextval('deletions') > 1) execute function refuse()`)
+		when (nextval('deletions') > 201) execute function refuse()`)
 
 	var log, out strings.Builder
 	logger := watermill.NewSlogLogger(slog.New(slog.NewTextHandler(&log, nil)))
@@ -30,7 +30,7 @@ func TestPartlyFailedBulkChangeIsLoggedWithItsError(t *testing.T) {
 	err := operator.Run(await.Unhurried(t.Context()), store, args, strings.NewReader("yes\n"), &out)
 
 	require.ErrorContains(t, err, "deletion failed")
-	require.Contains(t, out.String(), "Dismissed 1 event.")
+	require.Contains(t, out.String(), "Dismissed 200 events.")
 	require.Regexp(t, `level=ERROR .*deletion failed`, log.String())
-	require.Contains(t, log.String(), "events=1")
+	require.Contains(t, log.String(), "events=200")
 }

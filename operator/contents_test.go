@@ -191,3 +191,26 @@ func TestRepairsReachTheirShard(t *testing.T) {
 	require.Contains(t, west.run(t, "event", "label/2"), "discarded the message")
 	require.Regexp(t, `(?s)east/idempotency_outbox +1 message.*\nwest/idempotency_outbox +0`, run("status"))
 }
+
+func TestGroupIsDismissedOnEveryShard(t *testing.T) {
+	t.Parallel()
+	sites := map[string]*site{"east": newQuietSite(t), "west": newQuietSite(t)}
+	for name, s := range sites {
+		s.Exec(t, `insert into idempotency_failure (subscriber_id, event_id, topic, outcome, error)
+			select 'billing', id, 'orders', 'failed', 'no rate' from unnest(array['', '`+name+`/1']) id`)
+	}
+	store, err := shards.New(map[string]shards.Shard{"east": sites["east"].Store, "west": sites["west"].Store}, path.Dir)
+	require.NoError(t, err)
+	var out strings.Builder
+
+	err = operator.Run(await.Unhurried(t.Context()), store, []string{"dismiss-group", "--yes", "billing", parked.GroupOf("no rate")}, nil, &out)
+
+	require.NoError(t, err)
+	require.Contains(t, out.String(), "Dismissed 4 events.")
+	for name, s := range sites {
+		failed, err := s.Store.Failed(t.Context(), "", 1)
+		require.NoError(t, err)
+		require.Empty(t, failed)
+		require.Contains(t, s.run(t, "event", name+"/1"), "dismissed the failed event")
+	}
+}

@@ -34,6 +34,14 @@ type Operator interface {
 	Retry(ctx context.Context, s Selection) (int64, error)
 	Discard(ctx context.Context, s Selection) (int64, error)
 
+	// Contents is like Content for up to 1,000 events, and leaves out those that are gone. The
+	// caller limits their total size. After an error, it returns the events with the lowest IDs, if
+	// any.
+	Contents(ctx context.Context, ids []int64, maxBytes int) (map[int64]*Content, error)
+
+	// Totals describes each name that has events. Unlike Stats, it doesn't read them all.
+	Totals(ctx context.Context) ([]Totals, error)
+
 	// Correct stores a new payload alongside the original. The event becomes due, unless it's
 	// waiting behind another.
 	Correct(ctx context.Context, c Correction) error
@@ -88,6 +96,17 @@ type Progress struct {
 
 	// Failed is the number of events that have failed since the given time.
 	Failed int64
+}
+
+// Totals has the fields of [Stats] that are stored with a name.
+type Totals struct {
+	Name     string
+	Events   int64
+	IsServed bool
+	IsFull   bool
+
+	// SubscriberID is that of one of the events.
+	SubscriberID string
 }
 
 // Stats is converted to parking.Stats, which documents the fields.

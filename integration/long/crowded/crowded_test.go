@@ -2,7 +2,9 @@
 package crowded_test
 
 import (
+	"crypto/sha256"
 	"encoding/base64"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"regexp"
@@ -90,6 +92,9 @@ func fill(t *testing.T, s dbtest.Subject) {
 			attempts, failures, despite_claim, parked_at, failed_at, due_at, subscriber_id, event_id, topic, error, metadata, payload)
 		select 'ship', i, i, 1, 1000, i, '', 'stuck', concat('000000000000000', i % 10), i, 1, 1, false, 1, 1, i, 'ship', concat('parked/', i), `+
 		strings.Join([]string{bytes("orders"), bytes("timeout"), bytes("{}"), bytes(payload)}, ", ")+million+" where i < 100000 order by i")
+	// Only the event that the test looks up needs its real hash.
+	hash := sha256.Sum256([]byte("ship\x00parked/99999"))
+	s.Exec(t, fmt.Sprintf("update idempotency_parked set event_hash = '%x' where event_hash = '99999'", hash[:16]))
 	for _, subscriberID := range []string{"bill", "count", "ship"} {
 		s.Exec(t, "insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at) select '"+subscriberID+"', concat('placed/O-', i), 'orders', "+ago+million+" order by i desc")
 	}

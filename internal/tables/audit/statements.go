@@ -14,10 +14,8 @@ type Statements struct {
 	// findChanges takes an event ID and a limit.
 	findChanges string
 
-	// listChanges takes a subscriber ID and a limit.
-	listChanges string
-
-	// listFinalFailures takes a subscriber ID, the earliest time and a limit.
+	// listChanges and listFinalFailures take a subscriber ID, the earliest time and a limit.
+	listChanges       string
 	listFinalFailures string
 
 	// findFinalFailures is the start of a query, to be followed by a list of event IDs in
@@ -93,7 +91,8 @@ func buildStatements(fill tables.Filler) Statements {
 				order by changed_at desc limit $2`),
 
 		listChanges: fill(selectChanges + `
-				where {ifSharded shard_key = '0' and }subscriber_id = $1 order by changed_at desc limit $2`),
+				where {ifSharded shard_key = '0' and }subscriber_id = $1 and changed_at >= {timeArg $2}
+				and action <> '` + OutboxFailure + `' order by changed_at desc limit $3`),
 
 		listFinalFailures: fill(selectChanges + `
 				where {ifSharded shard_key = '0' and }subscriber_id = $1 and changed_at >= {timeArg $2}

@@ -21,6 +21,11 @@ type Statements struct {
 	// [Table.deleteSettledBatch] extends.
 	forgetFailure string
 
+	// deleteListed deletes a subscriber's failures whose event IDs are in a [listArg], and returns
+	// those IDs. MySQL can't return them, so only there, lockListed selects them first.
+	deleteListed string
+	lockListed   string
+
 	// purgeFailures deletes a subscriber's failures that are older than a number of seconds.
 	purgeFailures string
 }
@@ -44,6 +49,8 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 
 		forgetFailure: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and event_id = $2`),
 
+		deleteListed: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and event_id = any($2::text::text[]) returning event_id`),
+
 		purgeFailures: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and failed_at < now() - make_interval(secs => $2)`),
 	}
 }
@@ -65,6 +72,10 @@ func mySQLStatements(fill tables.Filler) Statements {
 		forgetFailure: fill(`delete from {schema}idempotency_failure where {onShard}subscriber_id = $1 and event_id = $2`,
 			"onShard"),
 
+		lockListed: fill(`select event_id from {schema}idempotency_failure where subscriber_id = $1 and event_id in $2 limit 1000000 for update`),
+
+		deleteListed: fill(`delete /*+ SET_VAR(sql_safe_updates = 0) */ from {schema}idempotency_failure where subscriber_id = $1 and event_id in $2`),
+
 		purgeFailures: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and failed_at < utc_timestamp(6) - interval $2 second`),
 	}
 }
@@ -81,6 +92,9 @@ func sqliteStatements(tables.Filler) Statements {
 			)) order by f.failed_at desc limit $2`,
 
 		forgetFailure: `delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2`,
+
+		deleteListed: `delete from main.idempotency_failure where subscriber_id = $1
+			and event_id in (select json_extract(value, '$[0]') from json_each($2)) returning event_id`,
 
 		purgeFailures: `delete from main.idempotency_failure where subscriber_id = $1 and failed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')`,
 	}

@@ -89,7 +89,7 @@ func (tx nameTx) removeFromQueue(ctx context.Context, r *row) error {
 		return err
 	}
 
-	_, err := tx.shrinkQueue(ctx, *r)
+	_, err := tx.shrinkQueues(ctx, *r)
 	return err
 }
 

@@ -12,34 +12,52 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// selectContent takes the maximum length of the payload and the row's ID.
-const selectContent = `select {selectBytes uuid}, {selectBytes metadata}, {selectBytes substr(payload, 1, ?)}, coalesce(length(payload), 0),
+// selectContents takes the maximum length of a payload, and must be followed by a list of IDs.
+const selectContents = `select id, {selectBytes uuid}, {selectBytes metadata}, {selectBytes substr(payload, 1, ?)}, coalesce(length(payload), 0),
 			{selectBytes topic}, {selectBytes context}
-		from {schema}idempotency_parked where id = ? limit 1`
+		from {schema}idempotency_parked {usePrimaryKey} where id in `
 
 // Content implements [parked.Operator]. It returns nil if the event is gone.
 func (t *Table) Content(ctx context.Context, id int64, maxBytes int) (*parked.Content, error) {
-	maxBytes = min(max(0, maxBytes), maxMessageBytes)
-
-	found, err := queryForOperator(ctx, t, scanContent, selectContent, maxBytes, id)
+	contents, err := t.Contents(ctx, []int64{id}, maxBytes)
 	if err != nil {
 		return nil, err
 	}
-	if len(found) == 0 {
-		return nil, nil
-	}
-
-	content := &found[0]
-	truncateContent(content, maxBytes)
-	return content, nil
+	return contents[id], nil
 }
 
-func scanContent(rows *sql.Rows, c *parked.Content) error {
+// Contents implements [parked.Operator]. There must be at least one ID.
+func (t *Table) Contents(ctx context.Context, ids []int64, maxBytes int) (map[int64]*parked.Content, error) {
+	maxBytes = min(max(0, maxBytes), maxMessageBytes)
+
+	contents := make(map[int64]*parked.Content, len(ids))
+	collect := func(rows *sql.Rows) error {
+		var id int64
+		content := new(parked.Content)
+		if err := scanContent(rows, &id, content); err != nil {
+			return err
+		}
+
+		truncateContent(content, maxBytes)
+		contents[id] = content
+		return nil
+	}
+
+	list, args := inList(ids)
+	query := t.expand(selectContents + list + " order by id {noLimit}")
+	err := t.readForOperator(ctx, func(conn tables.Conn) error {
+		return tables.QueryEach(ctx, conn, collect, query, append([]any{maxBytes}, args...)...)
+	})
+	return contents, err
+}
+
+func scanContent(rows *sql.Rows, id *int64, c *parked.Content) error {
 	var (
 		topic                  string
 		metadata, encodedNotes []byte
 	)
 	err := rows.Scan(
+		id,
 		encodedText{to: &c.UUID},
 		tables.Bytes{To: &metadata},
 		tables.Bytes{To: &c.Payload},

@@ -152,7 +152,7 @@ func (tx nameTx) findFinished(ctx context.Context, batch []*finishRequest) ([]ro
 // leaseNewHeads leases the event that followed each finished row, and stores it in that row's
 // request. heads is the result of [nameTx.deleteRows].
 func (tx nameTx) leaseNewHeads(
-	ctx context.Context, batch []*finishRequest, finished []row, heads map[string]*row,
+	ctx context.Context, batch []*finishRequest, finished []row, heads map[string]int64,
 ) error {
 	type successors struct {
 		ids      []int64
@@ -162,10 +162,10 @@ func (tx nameTx) leaseNewHeads(
 	byDuration := make(map[time.Duration]successors)
 	for _, r := range finished {
 		req := requestFor(batch, r)
-		head, hasHead := heads[r.queueHash]
+		headID, hasHead := heads[r.queueHash]
 		if hasHead && req.nextLease > 0 {
 			group := byDuration[req.nextLease]
-			group.ids = append(group.ids, head.id)
+			group.ids = append(group.ids, headID)
 			group.requests = append(group.requests, req)
 			byDuration[req.nextLease] = group
 		}

@@ -49,6 +49,43 @@ func scanStats(rows *sql.Rows, s *parked.Stats) error {
 	return nil
 }
 
+// selectTotals is for [Table.readTotals]. Both arguments are the period that counts as recent.
+const selectTotals = `select name, events, served_at > {now} - ?, full_at > {now} - ?,
+			(select subscriber_id from {schema}idempotency_parked p {useIndex due} where p.name = n.name {inIndexOrder state} limit 1)
+		from {schema}idempotency_parked_name n order by name {noLimit}`
+
+// Totals implements [parked.Operator].
+func (t *Table) Totals(ctx context.Context) (totals []parked.Totals, err error) {
+	err = t.readForOperator(ctx, func(conn tables.Conn) (err error) {
+		totals, err = t.readTotals(ctx, conn)
+		return err
+	})
+	return totals, err
+}
+
+func (t *Table) readTotals(ctx context.Context, conn tables.Conn) ([]parked.Totals, error) {
+	var all []parked.Totals
+	collect := func(rows *sql.Rows) error {
+		var (
+			totals       parked.Totals
+			subscriberID sql.NullString
+		)
+		err := rows.Scan(&totals.Name, &totals.Events, &totals.IsServed, &totals.IsFull, &subscriberID)
+
+		// The count can be wrong after someone has changed the tables with SQL, so it doesn't
+		// decide.
+		if hasEvents := subscriberID.Valid; hasEvents {
+			totals.SubscriberID = subscriberID.String
+			all = append(all, totals)
+		}
+		return err
+	}
+
+	recent := parked.HeartbeatTimeout.Microseconds()
+	err := tables.QueryEach(ctx, conn, collect, t.expand(selectTotals), recent, recent)
+	return all, err
+}
+
 // selectGroups summarizes the error groups, each with the error of its oldest event. Groups with
 // stuck events come first, and larger groups before smaller ones.
 const selectGroups = `select g.*, (select {selectBytes error} from {schema}idempotency_parked where id = first_id) from (

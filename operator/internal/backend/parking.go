@@ -26,6 +26,8 @@ type parkingQueries interface {
 
 // internalQueries are those that [parking.Table] doesn't export.
 type internalQueries interface {
+	Contents(ctx context.Context, ids []int64, maxBytes int) (map[int64]*parked.Content, error)
+	Totals(ctx context.Context) ([]parked.Totals, error)
 	Names(ctx context.Context) ([]parked.Name, error)
 	Errors(ctx context.Context, token string, limit int) (parked.Errors, error)
 	SearchIDs(ctx context.Context, text string, limit int) ([]parked.Summary, error)

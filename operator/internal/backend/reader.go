@@ -106,7 +106,7 @@ type Database struct {
 
 type auditQueries interface {
 	Find(ctx context.Context, id string, limit int) ([]audit.Change, error)
-	List(ctx context.Context, subscriberID string, limit int) ([]audit.Change, error)
+	List(ctx context.Context, subscriberID string, since time.Time, limit int) ([]audit.Change, error)
 	FindFinalFailures(ctx context.Context, eventIDs []string) ([]audit.Change, error)
 	ListFinalFailures(ctx context.Context, subscriberID string, since time.Time, limit int) ([]audit.Change, error)
 }

@@ -3,18 +3,24 @@ package report
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
 )
 
-// ListChanges returns a handler's audit records, newest first. The limit applies to each shard.
-func ListChanges(ctx context.Context, store backend.Reader, subscriberID string, limit int) ([]audit.Change, error) {
+// ListChanges returns a handler's audit records since a time, newest first. The limit applies to
+// each shard.
+func ListChanges(
+	ctx context.Context, store backend.Reader, subscriberID string, since time.Time, limit int,
+) ([]audit.Change, error) {
 	list := func(ctx context.Context, db backend.Database) ([]audit.Change, error) {
-		return db.Audit.List(ctx, subscriberID, limit)
+		return db.Audit.List(ctx, subscriberID, since, limit)
 	}
 	changes, err := backend.Gather(ctx, store, backend.AllShards, list)
 
+	// The database may have rounded the time down.
+	changes = slices.DeleteFunc(changes, func(change audit.Change) bool { return change.ChangedAt.Before(since) })
 	slices.SortStableFunc(changes, newestChangeFirst)
 	hideFinalErrors(store.Privacy, changes)
 	return changes, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
@@ -134,7 +135,7 @@ func (f Finder) LookupHandler(ctx context.Context, subscriberID string) *Result 
 	// The extra record reveals whether there is another page.
 	limit := f.page*PerPage + 1
 	changes := readSection(ctx, f.sectionReader, changesSection, func(ctx context.Context) ([]audit.Change, error) {
-		return ListChanges(ctx, f.store, subscriberID, limit)
+		return ListChanges(ctx, f.store, subscriberID, time.Time{}, limit)
 	})
 
 	if subscriberID == "" {

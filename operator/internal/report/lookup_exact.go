@@ -6,6 +6,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -38,8 +39,10 @@ func (m exactMatch) exists() bool {
 // parkedMatch holds parked events with their details. It includes the state of their handlers,
 // which may explain why the events aren't being retried.
 type parkedMatch struct {
-	Parked       []ParkedEvent
-	pauses       []PausedHandler
+	Parked []ParkedEvent
+	pauses []PausedHandler
+
+	// parkingStats has only the fields that [Lists.ParkingWarnings] needs.
 	parkingStats []parking.Stats
 }
 
@@ -80,13 +83,19 @@ func (f Finder) readParkedMatch(ctx context.Context, query parking.Query) parked
 	}
 
 	pauses := f.readPauses(ctx, subscriberIDs...)
-	allStats := f.readParkingStats(ctx)
+	allTotals := readParkingSection(ctx, f.sectionReader, "the number of parked events",
+		func(ctx context.Context, table backend.ParkingTable) ([]parked.Totals, error) {
+			return table.Totals(ctx)
+		})
 
-	return parkedMatch{
-		Parked:       events,
-		pauses:       pauses,
-		parkingStats: Filter(allStats, func(stats parking.Stats) bool { return slices.Contains(names, stats.Name) }),
+	match := parkedMatch{Parked: events, pauses: pauses}
+	for _, t := range allTotals {
+		if slices.Contains(names, t.Name) {
+			stats := parking.Stats{Name: t.Name, Events: t.Events, IsServed: t.IsServed, IsFull: t.IsFull}
+			match.parkingStats = append(match.parkingStats, stats)
+		}
 	}
+	return match
 }
 
 // listParkedInDetail returns the matching events even if some of their details can't be read.
@@ -105,14 +114,12 @@ func (f Finder) listParkedInDetail(
 		if err := e.LoadNeighbors(ctx, table); err != nil {
 			return events, err
 		}
-		if f.payloadBytes == NoPayload {
-			continue
-		}
-		if err := e.LoadContent(ctx, table, f.payloadBytes); err != nil {
-			return events, err
-		}
 	}
-	return events, nil
+
+	if f.payloadBytes == NoPayload {
+		return events, nil
+	}
+	return events, LoadContents(ctx, table, events, f.payloadBytes)
 }
 
 // readClaims returns an event's claims, leaving out those that only store a pause.

@@ -208,7 +208,7 @@ func readBulkRetry(
 // another way than a bulk retry. That event may have failed again first, which leaves no trace.
 func wasRepairedSince(ctx context.Context, store backend.Reader, subscriberID string, since time.Time) bool {
 	// The caller has just read the audit log without an error.
-	latest, _ := report.ListChanges(ctx, store, subscriberID, report.PerPage)
+	latest, _ := report.ListChanges(ctx, store, subscriberID, time.Time{}, report.PerPage)
 
 	return slices.ContainsFunc(latest, func(record audit.Change) bool {
 		isBulkRetry := record.Action == change.RetryGroupName || record.Action == change.RetryAllName

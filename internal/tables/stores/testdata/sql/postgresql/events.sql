@@ -80,7 +80,8 @@ select subscriber_id, event_id, position, changed_by, action, to_json(changed_at
 
 -- audit.Statements.listChanges
 select subscriber_id, event_id, position, changed_by, action, to_json(changed_at) from shop.idempotency_change
-	where subscriber_id = $1 order by changed_at desc limit $2;
+	where subscriber_id = $1 and changed_at >= $2
+	and action <> 'outbox-failure' order by changed_at desc limit $3;
 
 -- audit.Statements.listFinalFailures
 select subscriber_id, event_id, position, changed_by, action, to_json(changed_at) from shop.idempotency_change
@@ -161,6 +162,9 @@ select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, to_json(f.faile
 
 -- failurelog.Statements.forgetFailure
 delete from shop.idempotency_failure where subscriber_id = $1 and event_id = $2;
+
+-- failurelog.Statements.deleteListed
+delete from shop.idempotency_failure where subscriber_id = $1 and event_id = any($2::text::text[]) returning event_id;
 
 -- failurelog.Statements.purgeFailures
 delete from shop.idempotency_failure where subscriber_id = $1 and failed_at < now() - make_interval(secs => $2);

@@ -43,7 +43,8 @@ select subscriber_id, event_id, position, changed_by, action, changed_at from ma
 
 -- audit.Statements.listChanges
 select subscriber_id, event_id, position, changed_by, action, changed_at from main.idempotency_change
-	where subscriber_id = $1 order by changed_at desc limit $2;
+	where subscriber_id = $1 and changed_at >= $2
+	and action <> 'outbox-failure' order by changed_at desc limit $3;
 
 -- audit.Statements.listFinalFailures
 select subscriber_id, event_id, position, changed_by, action, changed_at from main.idempotency_change
@@ -125,6 +126,10 @@ select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, f.failed_at, f.
 
 -- failurelog.Statements.forgetFailure
 delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2;
+
+-- failurelog.Statements.deleteListed
+delete from main.idempotency_failure where subscriber_id = $1
+	and event_id in (select json_extract(value, '$[0]') from json_each($2)) returning event_id;
 
 -- failurelog.Statements.purgeFailures
 delete from main.idempotency_failure where subscriber_id = $1 and failed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds');

@@ -57,7 +57,8 @@ select subscriber_id, event_id, position, changed_by, action, concat(changed_at)
 
 -- audit.Statements.listChanges
 select subscriber_id, event_id, position, changed_by, action, concat(changed_at) from `shop`.idempotency_change
-	where shard_key = '0' and subscriber_id = $1 order by changed_at desc limit $2;
+	where shard_key = '0' and subscriber_id = $1 and changed_at >= cast($2 as datetime(6))
+	and action <> 'outbox-failure' order by changed_at desc limit $3;
 
 -- audit.Statements.listFinalFailures
 select subscriber_id, event_id, position, changed_by, action, concat(changed_at) from `shop`.idempotency_change
@@ -149,6 +150,12 @@ select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, concat(f.failed
 
 -- failurelog.Statements.forgetFailure
 delete from `shop`.idempotency_failure where shard_key = {shardKey} and subscriber_id = $1 and event_id = $2;
+
+-- failurelog.Statements.deleteListed
+delete /*+ SET_VAR(sql_safe_updates = 0) */ from `shop`.idempotency_failure where subscriber_id = $1 and event_id in $2;
+
+-- failurelog.Statements.lockListed
+select event_id from `shop`.idempotency_failure where subscriber_id = $1 and event_id in $2 limit 1000000 for update;
 
 -- failurelog.Statements.purgeFailures
 delete from `shop`.idempotency_failure where subscriber_id = $1 and failed_at < utc_timestamp(6) - interval $2 second;

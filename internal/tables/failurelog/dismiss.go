@@ -1,0 +1,89 @@
+package failurelog
+
+import (
+	"context"
+	"slices"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+)
+
+// maxDismissBatch is the number of failures that one transaction dismisses.
+const maxDismissBatch = 200
+
+// Dismiss deletes a subscriber's failures, and records each deletion in the audit log. ctx must
+// have an [audit.Author]. It returns the event IDs of the failures that it has deleted, even on
+// error.
+func (t *Table) Dismiss(ctx context.Context, subscriberID string, eventIDs []string) ([]string, error) {
+	var dismissed []string
+
+	// With a fixed order, two operators can't deadlock.
+	for batch := range slices.Chunk(slices.Sorted(slices.Values(eventIDs)), maxDismissBatch) {
+		found, err := t.dismissBatch(ctx, subscriberID, batch)
+		if err != nil {
+			return dismissed, tables.WrapError("delete the events' saved errors", err)
+		}
+		dismissed = append(dismissed, found...)
+	}
+	return dismissed, nil
+}
+
+func (t *Table) dismissBatch(ctx context.Context, subscriberID string, eventIDs []string) ([]string, error) {
+	var (
+		found   []string
+		receipt audit.Receipt
+	)
+	err := t.tables.Write(ctx, func(conn tables.Conn) (err error) {
+		found, err = t.deleteListed(ctx, conn, subscriberID, eventIDs)
+		if err != nil || len(found) == 0 {
+			return err
+		}
+
+		subjects := make([]audit.Subject, len(found))
+		for i, eventID := range found {
+			subjects[i] = audit.Subject{SubscriberID: subscriberID, EventID: eventID}
+		}
+		receipt, err = t.audit.SaveIn(ctx, conn, audit.AuthorFromContext(ctx), subjects)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	receipt.ReportUnsaved()
+	return found, nil
+}
+
+// deleteListed deletes failures in conn's transaction, and returns the event IDs of those that
+// existed.
+func (t *Table) deleteListed(
+	ctx context.Context, conn tables.Conn, subscriberID string, eventIDs []string,
+) ([]string, error) {
+	list := listArg(t.tables.Dialect, eventIDs)
+	if t.Statements.lockListed == "" {
+		return tables.QueryAll(ctx, conn, tables.ScanValue[string], t.Statements.deleteListed, subscriberID, list)
+	}
+
+	found, err := tables.QueryAll(ctx, conn, tables.ScanValue[string], t.Statements.lockListed, subscriberID, list)
+	if err != nil || len(found) == 0 {
+		return nil, err
+	}
+
+	// Another of the events may have failed since, and mustn't be deleted without a record.
+	_, err = conn.ExecContext(ctx, t.Statements.deleteListed, subscriberID, listArg(t.tables.Dialect, found))
+	return found, err
+}
+
+// listArg returns event IDs as a single argument: an array on PostgreSQL, a list in parentheses on
+// MySQL, and JSON on SQLite.
+func listArg(dialect tables.Dialect, eventIDs []string) any {
+	var (
+		row   []any
+		pairs tables.KeyList
+	)
+	for _, eventID := range eventIDs {
+		row = append(row, eventID)
+		pairs = append(pairs, [2]string{eventID})
+	}
+	return tables.Choose[any](dialect, eventIDs, tables.RowList{row}, pairs)
+}
