@@ -1,0 +1,231 @@
+package bench
+
+import (
+	"flag"
+	"fmt"
+	"io"
+	"log/slog"
+	"runtime/debug"
+	"runtime/metrics"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+)
+
+var seed = flag.Uint64("seed", 1, "the seed of the event IDs, ordering keys and payloads in BenchmarkInterfaces")
+
+const largeScale = 10
+
+// What does each feature cost through each interface, at its usual size and at ten times that? The
+// results are named like store=postgres/cli/export/scale=10, and each is for the whole job:
+//
+//   - size is the number of events, rows, bytes or handlers, as the job's entry says.
+//   - ns/op is the time of one run, and cpu-ms that of the service's and the server's CPU together.
+//   - statements are counted at the driver, and include BEGIN, COMMIT and a running service's polls.
+//   - rows-read and buffers come from the server, if it tells.
+//   - peak-MB is explained at [peakMemory].
+func BenchmarkInterfaces(b *testing.B) {
+	if !isLong() {
+		b.Skip("takes ten minutes; set IDEMPOTENCY_TEST_LONG=1")
+	}
+
+	// A log line would break the line of results, and a recorded one would count as memory.
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(slog.New(slog.NewTextHandler(io.Discard, nil)))
+
+	b.Run("store=postgres", func(b *testing.B) { runJobs(b, openPgxBackend) })
+	b.Run("store=sqlstore", func(b *testing.B) { runJobs(b, openStdlibBackend) })
+	b.Run("store=mysql", func(b *testing.B) { runJobs(b, openMariaDBBackend) })
+	b.Run("store=sqlite", func(b *testing.B) { runJobs(b, openSQLiteBackend) })
+}
+
+// job is one use of a feature. Only its work is measured.
+type job struct {
+	name      string
+	usualSize int
+	setup     step
+	work      step
+	check     check
+}
+
+type step func(*trial)
+
+// check calls work, and fails unless that had the effect that the job is about.
+type check func(t *trial, work func())
+
+// trial is one run of a job.
+type trial struct {
+	*testing.B
+	*shop
+
+	size int
+}
+
+func runJobs(b *testing.B, open func(*testing.B) *backend) {
+	b.Helper()
+
+	for _, j := range serviceJobs {
+		j.atBothScales(b, func(b *testing.B, scale int) *shop {
+			b.Helper()
+			return newShop(open(b), scale)
+		})
+	}
+
+	// The operator's jobs share a database for each scale, because it takes long to fill. A repair uses
+	// up its target, so a job that's repeated, as with -count, starts a new database.
+	shops := map[int]*shop{}
+	for _, j := range operatorJobs {
+		hasRun := map[int]bool{}
+		j.atBothScales(b, func(_ *testing.B, scale int) *shop {
+			if shops[scale] == nil || hasRun[scale] {
+				shops[scale] = newShop(open(b), scale)
+			}
+			hasRun[scale] = true
+			return shops[scale]
+		})
+	}
+}
+
+func (j job) atBothScales(b *testing.B, shopFor func(b *testing.B, scale int) *shop) {
+	b.Helper()
+	for _, scale := range []int{1, largeScale} {
+		b.Run(fmt.Sprint(j.name, "/scale=", scale), func(b *testing.B) {
+			t := &trial{B: b, shop: shopFor(b, scale), size: j.usualSize * scale}
+			j.setup(t)
+			j.check(t, func() { t.measure(j.work) })
+		})
+	}
+}
+
+func (t *trial) measure(work step) {
+	t.awaitBackgroundWork()
+	readsBefore := t.db.reads(t.B)
+	statementsBefore := t.db.statements.Load()
+
+	var took time.Duration
+	var used usage
+	peak := peakMemory(func() {
+		used = t.db.measure(t.B, 1, func() {
+			began := time.Now()
+			work(t)
+			took = time.Since(began)
+
+			t.awaitBackgroundWork()
+		})
+	})
+
+	t.ReportMetric(float64(t.size), "size")
+	t.ReportMetric(float64(took), "ns/op")
+	t.ReportMetric((used["client-µs"]+used["server-µs"])/1000, "cpu-ms")
+	t.ReportMetric(float64(t.db.statements.Load()-statementsBefore), "statements")
+	t.ReportMetric(float64(peak)/1e6, "peak-MB")
+	for unit, reads := range t.db.reads(t.B) {
+		t.ReportMetric(reads-readsBefore[unit], unit)
+	}
+}
+
+// awaitBackgroundWork waits until a running service does little more than poll. Its startup checks
+// and its deletions of published messages then count toward the work that caused them.
+func (t *trial) awaitBackgroundWork() {
+	const period, pollStatements = 200 * time.Millisecond, 15
+
+	for isBusy := t.isServing; isBusy; {
+		before := t.db.statements.Load()
+		<-time.After(period)
+		isBusy = t.db.statements.Load()-before > pollStatements
+	}
+}
+
+// peakMemory returns how far the memory that the Go runtime holds rises during run. That's close to
+// the rise of the resident set: it includes stacks and uncollected garbage, but not SQLite's own
+// memory. It's sampled every 5 ms, which is enough because the runtime gives memory back slowly.
+func peakMemory(run func()) uint64 {
+	samples := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
+	held := func() uint64 {
+		metrics.Read(samples)
+		return samples[0].Value.Uint64() - samples[1].Value.Uint64()
+	}
+
+	// What the setup has left in a sync.Pool takes two collections to go.
+	debug.FreeOSMemory()
+	debug.FreeOSMemory()
+	before := held()
+	peak := before
+
+	done := make(chan struct{})
+	var sampler sync.WaitGroup
+	sampler.Go(func() {
+		ticks := time.Tick(5 * time.Millisecond)
+		for isRunning := true; isRunning; {
+			select {
+			case <-ticks:
+			case <-done:
+				isRunning = false
+			}
+			peak = max(peak, held())
+		}
+	})
+
+	func() {
+		defer close(done)
+		run()
+	}()
+	sampler.Wait()
+	return peak - before
+}
+
+// steps runs several steps in order.
+func steps(all ...step) step {
+	return func(t *trial) {
+		for _, run := range all {
+			run(t)
+		}
+	}
+}
+
+// adds checks that a table gains a row for each item of the job. It may have a WHERE clause.
+func adds(table string) check {
+	return changes(table, func(size int) int { return size })
+}
+
+// removes checks that a table loses a row for each item of the job.
+func removes(table string) check {
+	return changes(table, func(size int) int { return -size })
+}
+
+// changesBy checks that a table gains this many rows, whatever the size of the job.
+func changesBy(table string, rows int) check {
+	return changes(table, func(int) int { return rows })
+}
+
+func changes(table string, gain func(size int) int) check {
+	return func(t *trial, work func()) {
+		count := func() int { return t.db.number(t.B, "select count(*) from "+table) }
+		before := count()
+
+		work()
+
+		if t.isServing {
+			await.Value(t, before+gain(t.size), count, table)
+		}
+		require.Equal(t, before+gain(t.size), count(), table)
+	}
+}
+
+func leavesEmpty(table string) check {
+	return func(t *trial, work func()) {
+		work()
+		await.Value(t, 0, func() int { return t.db.number(t.B, "select count(*) from "+table) }, table)
+	}
+}
+
+// both combines two checks.
+func both(first, second check) check {
+	return func(t *trial, work func()) {
+		first(t, func() { second(t, work) })
+	}
+}
