@@ -5,8 +5,15 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"testing"
 	"time"
 )
+
+// Few random seeds purge calls while a dead letter still needs one.
+func TestPurgeCalls(t *testing.T) {
+	t.Parallel()
+	playAimed(t, 3+3**aimedSeeds, "purge-calls=on call=plain|find retention= early-commits= backlog= long-outage=")
+}
 
 // makePastPayments leaves two records that are older than the age of purge-calls. Nothing needs the first. The events of the second
 // became dead letters a day after their call, and the traffic replays them.
