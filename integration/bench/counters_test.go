@@ -151,7 +151,7 @@ func (db *backend) postgreSQLReads(b *testing.B) usage {
 	}
 }
 
-// mariaDBReads returns a function that adds up the rows that each of the service's sessions has read.
+// mariaDBReads returns a function that adds up the rows that the service's sessions have read.
 func (db *backend) mariaDBReads() func(*testing.B) usage {
 	const query = `select connection_id(), variable_value from information_schema.session_status
 		where variable_name = 'rows_read'`

@@ -47,8 +47,8 @@ const (
 	retiredMessages  = 2500
 )
 
-// operatorJobs share a database, and no service runs. Those that only read come first, and each repair
-// has its own target. A job's size is what it prints or changes, or else the table that it searches.
+// operatorJobs share a database, and no service runs. Those that only read come first, and each
+// repair has its own target. A job's size is what it prints or changes, or else what it searches.
 var operatorJobs = []job{
 	{"metrics/scrape", allClaims, everything, scrape, prints(fmt.Sprint(scrapedHandlers, " handlers"))},
 
@@ -250,7 +250,7 @@ func fillCalls(t *trial) {
 	t.insert("idempotency_call", rows)
 }
 
-// fillOutbox mixes the messages of the topics that the jobs repair, and delays some of another topic.
+// fillOutbox mixes the messages of the topics that the jobs repair, and delays another topic's.
 func fillOutbox(t *trial) {
 	const rounds = 10
 

@@ -23,8 +23,8 @@ const largeScale = 10
 // What does each feature cost through each interface, at its usual size and at ten times that? The
 // results are named like store=postgres/cli/export/scale=10, and each is for the whole job:
 //
-//   - size is the number of events, rows, bytes or handlers, as the job's entry says.
-//   - ns/op is the time of one run, and cpu-ms that of the service's and the server's CPU together.
+//   - size is the number of events, rows, bytes or handlers, as the tables of jobs say.
+//   - ns/op is the time of one run, and cpu-ms the CPU time of this process and the server together.
 //   - statements are counted at the driver, and include BEGIN, COMMIT and a running service's polls.
 //   - rows-read and buffers come from the server, if it tells.
 //   - peak-MB is explained at [peakMemory].
@@ -37,10 +37,12 @@ func BenchmarkInterfaces(b *testing.B) {
 	defer slog.SetDefault(slog.Default())
 	slog.SetDefault(slog.New(slog.NewTextHandler(io.Discard, nil)))
 
-	b.Run("store=postgres", func(b *testing.B) { runJobs(b, openPgxBackend) })
-	b.Run("store=sqlstore", func(b *testing.B) { runJobs(b, openStdlibBackend) })
-	b.Run("store=mysql", func(b *testing.B) { runJobs(b, openMariaDBBackend) })
-	b.Run("store=sqlite", func(b *testing.B) { runJobs(b, openSQLiteBackend) })
+	b.Run("store=postgres", func(b *testing.B) { runAllJobs(b, openPgxBackend) })
+	b.Run("store=mysql", func(b *testing.B) { runAllJobs(b, openMariaDBBackend) })
+	b.Run("store=sqlite", func(b *testing.B) { runAllJobs(b, openSQLiteBackend) })
+
+	// The operator's jobs would send the same statements through the same driver as on postgres.
+	b.Run("store=sqlstore", func(b *testing.B) { runServiceJobs(b, openStdlibBackend) })
 }
 
 // job is one use of a feature. Only its work is measured.
@@ -65,18 +67,26 @@ type trial struct {
 	size int
 }
 
-func runJobs(b *testing.B, open func(*testing.B) *backend) {
+func runAllJobs(b *testing.B, open func(*testing.B) *backend) {
 	b.Helper()
+	runServiceJobs(b, open)
+	runOperatorJobs(b, open)
+}
 
+func runServiceJobs(b *testing.B, open func(*testing.B) *backend) {
+	b.Helper()
 	for _, j := range serviceJobs {
 		j.atBothScales(b, func(b *testing.B, scale int) *shop {
 			b.Helper()
 			return newShop(open(b), scale)
 		})
 	}
+}
 
-	// The operator's jobs share a database for each scale, because it takes long to fill. A repair uses
-	// up its target, so a job that's repeated, as with -count, starts a new database.
+// runOperatorJobs shares a database for each scale, because it takes long to fill. A repair uses up
+// its target, so a job that's repeated, as with -count, starts a new database.
+func runOperatorJobs(b *testing.B, open func(*testing.B) *backend) {
+	b.Helper()
 	shops := map[int]*shop{}
 	for _, j := range operatorJobs {
 		hasRun := map[int]bool{}
