@@ -81,6 +81,7 @@ var operatorJobs = []job{
 	{"cli/dismiss-group", failedEvents, withFailed, cli("dismiss-group mailing {failed-group} --yes"), removes("idempotency_failure")},
 	{"cli/skip", allClaims, withClaims, cli("skip shipping poison --yes"), changesBy("idempotency_claim", 1)},
 	{"cli/not-executed", callRecords, withCalls, cli("not-executed payment.capture {uncertain} --yes"), changesBy("idempotency_call", -1)},
+	{"cli/purge-calls", callRecords, withCalls, cli("purge-calls payment.capture --older-than 90d --yes"), removes("idempotency_call")},
 	{"cli/forget-final-failures", finalFailures, withFinalFailures, cli("forget refunds --since {hour-ago} --final-failures --yes"), removes("idempotency_claim")},
 	{"cli/correct-outbox", messagesPerTopic, withOutbox, cli("correct-outbox idempotency_outbox --topic lables --to labels --yes"), adds("idempotency_change")},
 	{"cli/set-aside", messagesPerTopic, withOutbox, cli("set-aside idempotency_outbox --topic invoices --yes"), adds("idempotency_outbox_aside")},

@@ -142,7 +142,7 @@ func (r Repair) edit(envelope Envelope) ([]byte, error) {
 	if len(r.Payload) > 0 {
 		envelope.Payload = r.Payload
 	}
-	return json.Marshal(envelope)
+	return envelope.Encode()
 }
 
 func (t *Tables) replaceEnvelopes(ctx context.Context, conn tables.Conn, table messageTable, msgs []lockedMessage) error {
