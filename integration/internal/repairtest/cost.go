@@ -146,7 +146,8 @@ func failuresAreDismissedInPages(t *testing.T, d dbtest.Driver) {
 	for i := range bulkEvents - 1 {
 		rows = append(rows, fmt.Sprintf("('label', 'e%d', 'timeout', 'orders', 'failed', %s)", i, failedAt))
 	}
-	s.Exec(t, "insert into idempotency_failure (subscriber_id, event_id, error, topic, outcome, failed_at) values "+strings.Join(rows, ", "))
+	const insert = "insert into idempotency_failure (subscriber_id, event_id, error, topic, outcome, failed_at) values "
+	s.Exec(t, insert+strings.Join(rows, ", "))
 	args := []string{"dismiss-group", "--yes", "label", parked.GroupOf("timeout")}
 
 	// A page's audit records commit with its deletion.
@@ -162,4 +163,16 @@ func failuresAreDismissedInPages(t *testing.T, d dbtest.Driver) {
 	require.Equal(t, 2, s.count("idempotency_failure"))
 	require.Equal(t, bulkEvents, s.count("idempotency_change where action = 'dismiss-group' and subscriber_id = 'label'"))
 	require.Equal(t, 1, s.count("idempotency_change where event_id = 'e1'"))
+
+	// A lookup deletes the errors of events that have been processed since.
+	s.Exec(t, "delete from idempotency_failure")
+	s.Exec(t, insert+strings.Join(rows, ", "))
+	s.Exec(t, `insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at)
+		select subscriber_id, event_id, topic, failed_at from idempotency_failure where event_id like 'e%'`)
+	deletes := s.pool.Count("delete .*idempotency_failure")
+
+	s.run("event", "unknown")
+
+	require.EqualValues(t, 4, deletes.Load())
+	require.Equal(t, 2, s.count("idempotency_failure"))
 }

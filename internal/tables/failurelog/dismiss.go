@@ -8,9 +8,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 )
 
-// maxDismissBatch is the number of failures that one transaction dismisses.
-const maxDismissBatch = 200
-
 // Dismiss deletes a subscriber's failures, and records each deletion in the audit log. ctx must
 // have an [audit.Author]. It returns the event IDs of the failures that it has deleted, even on
 // error.
@@ -18,7 +15,7 @@ func (t *Table) Dismiss(ctx context.Context, subscriberID string, eventIDs []str
 	var dismissed []string
 
 	// With a fixed order, two operators can't deadlock.
-	for batch := range slices.Chunk(slices.Sorted(slices.Values(eventIDs)), maxDismissBatch) {
+	for batch := range slices.Chunk(slices.Sorted(slices.Values(eventIDs)), deleteBatchSize) {
 		found, err := t.dismissBatch(ctx, subscriberID, batch)
 		if err != nil {
 			return dismissed, tables.WrapError("delete the events' saved errors", err)

@@ -17,14 +17,17 @@ type Statements struct {
 	// [tables.Timestamp]. It takes an event ID and a limit. An empty event ID matches every event.
 	failed string
 
-	// forgetFailure deletes one failure. It must end with its WHERE clause, which
-	// [Table.deleteSettledBatch] extends.
+	// forgetFailure deletes one failure.
 	forgetFailure string
 
 	// deleteListed deletes a subscriber's failures whose event IDs are in a [listArg], and returns
 	// those IDs. MySQL can't return them, so only there, lockListed selects them first.
 	deleteListed string
 	lockListed   string
+
+	// deleteSettled takes the same arguments. It leaves conflicts, since one may have replaced a
+	// settled failure after that was read.
+	deleteSettled string
 
 	// purgeFailures deletes a subscriber's failures that are older than a number of seconds.
 	purgeFailures string
@@ -34,6 +37,8 @@ type Statements struct {
 const selectClaim = `select 1 from {schema}idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id`
 
 func postgreSQLStatements(fill tables.Filler) Statements {
+	const deleteListed = `delete from {schema}idempotency_failure where subscriber_id = $1 and event_id = any($2::text::text[])`
+
 	return Statements{
 		saveFailure: fill(`insert into {schema}idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do update
@@ -49,7 +54,8 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 
 		forgetFailure: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and event_id = $2`),
 
-		deleteListed: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and event_id = any($2::text::text[]) returning event_id`),
+		deleteListed:  fill(deleteListed + ` returning event_id`),
+		deleteSettled: fill(deleteListed + ` and outcome <> 'conflict'`),
 
 		purgeFailures: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and failed_at < now() - make_interval(secs => $2)`),
 	}
@@ -58,6 +64,8 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 // mySQLStatements also serves Vitess. The placeholders add the shard key if the tables have one.
 // Any names after a statement are placeholders that it must contain; see [tables.Filler].
 func mySQLStatements(fill tables.Filler) Statements {
+	const deleteListed = `delete /*+ SET_VAR(sql_safe_updates = 0) */ from {schema}idempotency_failure where subscriber_id = $1 and event_id in $2`
+
 	return Statements{
 		saveFailure: fill(`insert into {schema}idempotency_failure ({shardColumn}subscriber_id, event_id, topic, outcome, error, failed_at) values ({shardValue}$1, $2, $3, $4, $5, utc_timestamp(6))
 			on duplicate key update topic = $3, outcome = $4, error = $5, failed_at = utc_timestamp(6), times = times + 1`,
@@ -74,13 +82,17 @@ func mySQLStatements(fill tables.Filler) Statements {
 
 		lockListed: fill(`select event_id from {schema}idempotency_failure where subscriber_id = $1 and event_id in $2 limit 1000000 for update`),
 
-		deleteListed: fill(`delete /*+ SET_VAR(sql_safe_updates = 0) */ from {schema}idempotency_failure where subscriber_id = $1 and event_id in $2`),
+		deleteListed:  fill(deleteListed),
+		deleteSettled: fill(deleteListed + ` and outcome <> 'conflict'`),
 
 		purgeFailures: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and failed_at < utc_timestamp(6) - interval $2 second`),
 	}
 }
 
 func sqliteStatements(tables.Filler) Statements {
+	const deleteListed = `delete from main.idempotency_failure where subscriber_id = $1
+			and event_id in (select json_extract(value, '$[0]') from json_each($2))`
+
 	return Statements{
 		saveFailure: `insert into main.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do update
@@ -93,8 +105,8 @@ func sqliteStatements(tables.Filler) Statements {
 
 		forgetFailure: `delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2`,
 
-		deleteListed: `delete from main.idempotency_failure where subscriber_id = $1
-			and event_id in (select json_extract(value, '$[0]') from json_each($2)) returning event_id`,
+		deleteListed:  deleteListed + ` returning event_id`,
+		deleteSettled: deleteListed + ` and outcome <> 'conflict'`,
 
 		purgeFailures: `delete from main.idempotency_failure where subscriber_id = $1 and failed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')`,
 	}

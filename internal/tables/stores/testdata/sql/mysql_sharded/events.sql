@@ -153,6 +153,9 @@ delete /*+ SET_VAR(sql_safe_updates = 0) */ from `shop`.idempotency_failure wher
 -- failurelog.Statements.lockListed
 select event_id from `shop`.idempotency_failure where subscriber_id = $1 and event_id in $2 limit 1000000 for update;
 
+-- failurelog.Statements.deleteSettled
+delete /*+ SET_VAR(sql_safe_updates = 0) */ from `shop`.idempotency_failure where subscriber_id = $1 and event_id in $2 and outcome <> 'conflict';
+
 -- failurelog.Statements.purgeFailures
 delete from `shop`.idempotency_failure where subscriber_id = $1 and failed_at < utc_timestamp(6) - interval $2 second;
 
@@ -335,7 +338,7 @@ select f.subscriber_id, f.event_id, (f.outcome <> 'conflict' and (
 	) is not null) order by 1, 2;
 
 -- Failed
-/*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_failure where shard_key = _binary'7' and subscriber_id = _binary'shipping' and event_id = _binary'1@7' and outcome <> 'conflict';
+/*M! set statement sql_safe_updates = 0 for */ delete /*+ SET_VAR(sql_safe_updates = 0) */ from `shop`.idempotency_failure where subscriber_id = _binary'shipping' and event_id in (_binary'1@7') and outcome <> 'conflict';
 
 -- Find
 select distinct subscriber_id from `shop`.idempotency_claim order by subscriber_id;

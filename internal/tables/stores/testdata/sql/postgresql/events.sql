@@ -166,6 +166,9 @@ delete from shop.idempotency_failure where subscriber_id = $1 and event_id = $2;
 -- failurelog.Statements.deleteListed
 delete from shop.idempotency_failure where subscriber_id = $1 and event_id = any($2::text::text[]) returning event_id;
 
+-- failurelog.Statements.deleteSettled
+delete from shop.idempotency_failure where subscriber_id = $1 and event_id = any($2::text::text[]) and outcome <> 'conflict';
+
 -- failurelog.Statements.purgeFailures
 delete from shop.idempotency_failure where subscriber_id = $1 and failed_at < now() - make_interval(secs => $2);
 
@@ -316,9 +319,6 @@ select f.subscriber_id, f.event_id, (f.outcome <> 'conflict' and (
 	) is not null) from shop.idempotency_failure f where $1 in ('', f.event_id) and (f.outcome <> 'conflict' and (
 	select 1 from shop.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 	) is not null) order by 1, 2;
-
--- Failed
-delete from shop.idempotency_failure where subscriber_id = $1 and event_id = $2 and outcome <> 'conflict';
 
 -- Stats
 set local jit = off;

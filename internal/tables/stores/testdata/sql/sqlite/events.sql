@@ -131,6 +131,10 @@ delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2;
 delete from main.idempotency_failure where subscriber_id = $1
 	and event_id in (select json_extract(value, '$[0]') from json_each($2)) returning event_id;
 
+-- failurelog.Statements.deleteSettled
+delete from main.idempotency_failure where subscriber_id = $1
+	and event_id in (select json_extract(value, '$[0]') from json_each($2)) and outcome <> 'conflict';
+
 -- failurelog.Statements.purgeFailures
 delete from main.idempotency_failure where subscriber_id = $1 and failed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds');
 
@@ -265,9 +269,6 @@ select f.subscriber_id, f.event_id, (f.outcome <> 'conflict' and (
 	) is not null) from main.idempotency_failure f where $1 in ('', f.event_id) and (f.outcome <> 'conflict' and (
 	select 1 from main.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 	) is not null) order by 1, 2;
-
--- Failed
-delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2 and outcome <> 'conflict';
 
 -- HasAny
 select topic from main.idempotency_claim where subscriber_id = $1 order by claimed_at desc limit 1;
