@@ -28,7 +28,8 @@ func NewPoll(interval time.Duration) *Poll {
 }
 
 // NewFreshPoll is like [NewPoll], but the poll sees everything that was committed before it. It
-// only shares a query with the polls that are waiting at the same time.
+// only shares a query with the polls that are waiting at the same time, or with those of the same
+// round and [Startup], for which it's enough to see what was committed before the startup.
 func NewFreshPoll(interval time.Duration) *Poll {
 	poll := NewPoll(interval)
 	poll.needsFresh = true

@@ -31,6 +31,9 @@ type result[V any] struct {
 	// number is the query's place in the order in which queries began.
 	number   int64
 	roundEnd time.Time
+
+	// startup is the one that the query's handler was part of, if any.
+	startup *Startup
 }
 
 // NewShared returns a Shared that has no results yet.
@@ -57,14 +60,15 @@ func (s *Shared[K, V]) Get(ctx context.Context, key K, query func() (V, error)) 
 	}
 	defer release()
 
-	last := s.load(key)
+	last, startup := s.load(key), StartupOf(ctx)
 	isFresh := last.number > begunBefore
-	isFromRound := !poll.needsFresh && last.roundEnd.Equal(poll.roundEnd)
+	isFromStartup := startup != nil && last.startup == startup && last.err == nil
+	isFromRound := (!poll.needsFresh || isFromStartup) && last.roundEnd.Equal(poll.roundEnd)
 	if isFresh || isFromRound {
 		return last.value, last.err
 	}
 
-	next := result[V]{number: s.begun.Add(1), roundEnd: poll.roundEnd}
+	next := result[V]{number: s.begun.Add(1), roundEnd: poll.roundEnd, startup: startup}
 	next.value, next.err = query()
 
 	// A handler that stops during the query must not fail the polls of the others.

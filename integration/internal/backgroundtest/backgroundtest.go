@@ -32,6 +32,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	t.Helper()
 	drivers.WithWAL().Run(t, simulated(dbtest.Scenarios{
 		"IdleHandlersSharePolls":       testIdleHandlersSharePolls,
+		"StartupIsLinear":              testStartupIsLinear,
 		"OutageResumesNoHandler":       testOutageResumesNoHandler,
 		"PollsMatchDirectLookups":      testPollsMatchDirectLookups,
 		"JobsNeedFreshResults":         testJobsNeedFreshResults,

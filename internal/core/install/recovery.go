@@ -8,6 +8,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/background"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 )
 
@@ -21,7 +22,9 @@ type recoveryResultKey struct{ owner *publisher }
 
 // startRecovery starts publishing messages that the handler stored earlier but that were never
 // published. ctx is the context of a message that the handler has received.
-func (p *publisher) startRecovery(ctx context.Context, subscriberID string, closing <-chan struct{}) {
+func (p *publisher) startRecovery(
+	ctx context.Context, subscriberID string, startup *background.Startup, closing <-chan struct{},
+) {
 	tracker := p.installer.Produced
 	if tracker.Finder == nil || compat.HasNoPublisher(ctx) {
 		return
@@ -34,7 +37,7 @@ func (p *publisher) startRecovery(ctx context.Context, subscriberID string, clos
 		publish := func(messages []*message.Message) error { return p.publishRecovered(ctx, messages) }
 
 		// The installer tells the recovery which topics the middleware's handlers consume.
-		return tracker.Recover(ctx, subscriberID, publish, p.installer, closing)
+		return tracker.Recover(background.WithStartup(ctx, startup), subscriberID, publish, p.installer, closing)
 	})
 }
 

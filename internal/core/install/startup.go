@@ -74,13 +74,12 @@ func abortStartup(router *message.Router) {
 }
 
 // completeStartup ends a router's setup once every plugin has run, and logs the handlers and
-// options that the calls to Install have missed. initialHandlers are the handlers that were added
-// before router.Run.
-func (in *installation) completeStartup(router *message.Router, initialHandlers []string) {
+// options that the calls to Install have missed.
+func (in *installation) completeStartup(router *message.Router) {
 	// Only the first caller gets the installations, so these lines are logged once per router.
 	installations := takeInstallations(weak.Make(router))
 	if len(installations) > 0 {
-		in.logLeftOutHandlers(initialHandlers, installations)
+		in.logLeftOutHandlers(in.initialHandlers, installations)
 		in.logUnknownIDs(logs.UnknownIsolatedID, in.installer.IsolatedIDs)
 		in.logUnknownIDs(logs.UnknownRollbackID, in.installer.RollbackIDs)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
@@ -74,4 +75,26 @@ func (t *Table) HasAny(ctx context.Context, schema, subscriberID string) (bool, 
 
 	topics, err := t.tables.ReadStrings(ctx, fillSchema(query), subscriberID)
 	return len(topics) > 0, tables.WrapError("check for existing claims", err)
+}
+
+// NextSubscriber returns the first subscriber ID with claims that sorts after the given one, or ""
+// if there is none. Asking for one at a time avoids reading every claim.
+func (t *Table) NextSubscriber(ctx context.Context, after string) (string, error) {
+	const query = `select subscriber_id from {schema}idempotency_claim where subscriber_id > $1 order by subscriber_id limit 1`
+
+	ids, err := t.tables.ReadStrings(ctx, query, after)
+	if len(ids) == 0 {
+		return "", tables.WrapError("list the subscriber IDs", err)
+	}
+	return ids[0], nil
+}
+
+// RecentTopics returns the topics of a subscriber's newest claims, except those of discarded events.
+func (t *Table) RecentTopics(ctx context.Context, subscriberID string) ([]string, error) {
+	useIndex := tables.Choose(t.tables.Dialect, "", " force index (idempotency_claim_age)", "")
+	query := `select topic from {schema}idempotency_claim` + useIndex +
+		` where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 20`
+
+	topics, err := t.tables.ReadStrings(ctx, query, subscriberID, parked.DiscardedPrefix+"%")
+	return topics, tables.WrapError("read a subscriber's topics", err)
 }

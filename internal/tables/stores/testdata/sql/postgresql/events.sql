@@ -325,3 +325,9 @@ set local jit = off;
 
 -- HasAny
 select topic from shop.idempotency_claim where subscriber_id = $1 order by claimed_at desc limit 1;
+
+-- NextSubscriber
+select subscriber_id from shop.idempotency_claim where subscriber_id > $1 order by subscriber_id limit 1;
+
+-- RecentTopics
+select topic from shop.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 20;

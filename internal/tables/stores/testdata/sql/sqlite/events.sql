@@ -272,3 +272,9 @@ select f.subscriber_id, f.event_id, (f.outcome <> 'conflict' and (
 
 -- HasAny
 select topic from main.idempotency_claim where subscriber_id = $1 order by claimed_at desc limit 1;
+
+-- NextSubscriber
+select subscriber_id from main.idempotency_claim where subscriber_id > $1 order by subscriber_id limit 1;
+
+-- RecentTopics
+select topic from main.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 20;

@@ -362,3 +362,9 @@ select f.subscriber_id, f.event_id, (f.outcome <> 'conflict' and (
 
 -- HasAny
 select topic from `shop`.idempotency_claim where subscriber_id = _binary'shipping' order by claimed_at desc limit 1;
+
+-- NextSubscriber
+select subscriber_id from `shop`.idempotency_claim where subscriber_id > _binary'billing' order by subscriber_id limit 1;
+
+-- RecentTopics
+select topic from `shop`.idempotency_claim force index (idempotency_claim_age) where subscriber_id = _binary'shipping' and topic not like _binary'(discarded) %' order by claimed_at desc limit 20;
