@@ -98,7 +98,7 @@ func FuzzJSON(f *testing.F) {
 	})
 }
 
-// Stored fingerprints and event IDs must stay the same, byte for byte. The released code used json.Unmarshal in place of Members.
+// Stored fingerprints and event IDs must stay the same, byte for byte.
 // A payload also serves as a list of choices for valid JSON, because random bytes are rarely that.
 func FuzzJSONIsAsReleased(f *testing.F) {
 	for _, pair := range spellings {
@@ -122,15 +122,56 @@ func FuzzJSONIsAsReleased(f *testing.F) {
 			want, before := string(released(input, strings.Fields(paths)...)), string(input)
 			require.Equal(t, want, string(canonical.JSON(input, strings.Fields(paths)...)), before)
 			borrowed, release := canonical.Borrow(input)
-			require.Equal(t, string(canonical.JSON(input)), string(borrowed), before)
+			require.Equal(t, string(released(input)), string(borrowed.Text), before)
+			want = string(released(released(input), strings.Fields(paths)...))
+			require.Equal(t, want, string(borrowed.Without(strings.Fields(paths)).Text), before)
 			release()
-			var members map[string]json.RawMessage
-			wantErr := json.Unmarshal(input, &members)
-			got, err := canonical.Members(input)
-			require.Equal(t, wantErr, err, before)
-			require.Equal(t, members, got, before)
 			require.Equal(t, before, string(input))
 		}
+	})
+}
+
+// Large inputs take another path, which has to give the same result and reject the same mistakes.
+func TestLargeJSONIsAsReleased(t *testing.T) {
+	t.Parallel()
+	source := rand.NewChaCha8([32]byte{1})
+	choices := make([]byte, 100_000)
+	_, _ = source.Read(choices)
+
+	var members []string
+	for buffer := bytes.NewBuffer(choices); buffer.Len() > 0; {
+		name := []string{`a`, `\u0061`, `\n`, `!`, ``, `specversion`, `traceparent`}[len(members)%7]
+		members = append(members, fmt.Sprintf(` "%s" : %s `, name, invent(buffer, 1)))
+	}
+	object := "{" + strings.Join(members, ",") + "}"
+	padding := strings.Repeat(" ", 10_000)
+	valid := `{"z":[` + object + `,{` + padding + `}],"specversion":1,"a":{"b":` + object + `},"tracestate":2}`
+	require.Greater(t, len(valid), 256<<10)
+	require.Less(t, len(released([]byte(valid))), len(valid))
+
+	inputs := []string{
+		valid, valid + "}", valid[:len(valid)-1] + ",}", valid[:len(valid)-1] + "]", valid[:len(valid)-1] + ` 1}`,
+		strings.Repeat("[", 90) + valid + strings.Repeat("]", 90),
+		strings.Repeat("[", 99) + valid + strings.Repeat("]", 99),
+	}
+	random := rand.New(source)
+	for _, mistake := range `"\{}[]:,e` {
+		i := random.IntN(len(valid))
+		inputs = append(inputs, valid[:i]+string(mistake)+valid[i:])
+	}
+	for i, input := range inputs {
+		want := released([]byte(input), "z.a", "a.b.!")
+		require.True(t, bytes.Equal(want, canonical.JSON([]byte(input), "z.a", "a.b.!")), "input %d", i)
+	}
+}
+
+// The answer decides which fingerprint is stored, so the quick search must agree with the plain one.
+func FuzzMayBeCloudEvent(f *testing.F) {
+	for _, payload := range []string{"", `{"version":1,"specversion":"1.0"}`, `"specversions"`, `"myspecversion"`, `"specversion"`, `"specversion`} {
+		f.Add([]byte(payload))
+	}
+	f.Fuzz(func(t *testing.T, payload []byte) {
+		require.Equal(t, bytes.Contains(payload, []byte(`"specversion"`)), canonical.MayBeCloudEvent(payload))
 	})
 }
 

@@ -2,6 +2,8 @@ package canonical
 
 import (
 	"bytes"
+	"math"
+	"slices"
 	"strconv"
 )
 
@@ -55,7 +57,7 @@ func (r *rewriter) scanNumber(start int) int {
 	}
 
 	r.drop(start, pos)
-	r.out = num.appendCanonical(r.out)
+	r.writeNumber(&num)
 	return pos
 }
 
@@ -104,25 +106,30 @@ func endsWithZero(digits []byte) bool {
 	return digits[len(digits)-1] == '0'
 }
 
-// appendCanonical reduces n to its significant digits and a power of ten, and appends the result to
-// out.
-func (n *number) appendCanonical(out []byte) []byte {
+// writeNumber reduces n to its significant digits and a power of ten, and appends the result to the
+// output.
+func (r *rewriter) writeNumber(n *number) {
 	digits := make([]byte, 0, 32) // A constant capacity keeps typical numbers on the stack.
+	digits = slices.Grow(digits, len(n.integer)+len(n.fraction))
 	digits = append(digits, n.integer...)
 	digits = append(digits, n.fraction...)
 	digits = bytes.TrimLeft(digits, "0")
 	if len(digits) == 0 {
-		return append(out, '0') // Negative zero loses its sign.
+		r.out = append(r.out, '0') // Negative zero loses its sign.
+		return
 	}
 
 	significant := bytes.TrimRight(digits, "0")
 	trailingZeros := len(digits) - len(significant)
 	exponent := n.exponent + int64(trailingZeros-len(n.fraction))
+	if exponent < math.MinInt32 || exponent > math.MaxInt32 {
+		r.hasHugeExponent = true
+	}
 
 	if n.isNegative {
-		out = append(out, '-')
+		r.out = append(r.out, '-')
 	}
-	return appendDecimal(out, significant, exponent)
+	r.out = appendDecimal(r.out, significant, exponent)
 }
 
 // appendDecimal appends the value digits × 10^exponent to out.

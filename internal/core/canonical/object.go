@@ -1,9 +1,5 @@
 package canonical
 
-import (
-	"slices"
-)
-
 // member locates one "name":value pair by its offsets in the rewriter's output.
 type member struct {
 	start int
@@ -21,6 +17,9 @@ type member struct {
 func (r *rewriter) scanObject(pos, depth int) int {
 	if depth > MaxDepth {
 		return invalid
+	}
+	if count := r.large[pos].members; count > 0 {
+		return r.scanLargeObject(pos, depth, count)
 	}
 
 	bodyOffset := r.outputOffset(pos + 1)
@@ -40,10 +39,6 @@ func (r *rewriter) scanObject(pos, depth int) int {
 	r.flush(pos)
 
 	members := r.members[firstMember:]
-	isTopLevel := depth == 1
-	if isTopLevel {
-		members = r.removeTraceAttributes(members)
-	}
 	r.sortMembers(members)
 	r.replaceBody(bodyOffset, members)
 
@@ -52,7 +47,7 @@ func (r *rewriter) scanObject(pos, depth int) int {
 }
 
 // scanMember scans a "name":value pair and the whitespace after it. It pushes the member onto
-// r.members unless its path is ignored.
+// r.members.
 func (r *rewriter) scanMember(pos, depth int) int {
 	if r.peek(pos) != '"' {
 		return invalid
@@ -66,60 +61,16 @@ func (r *rewriter) scanMember(pos, depth int) int {
 	}
 	m.colon = r.outputOffset(pos)
 
-	isIgnored := false
-	if len(r.ignored) == 0 {
-		pos = r.scanValue(pos+1, depth)
-	} else {
-		// Paths are matched against the canonical name, so the name has to be in the output first.
-		r.flush(pos)
+	pos = r.scanValue(pos+1, depth)
+	m.end = r.outputOffset(pos)
+	r.members = append(r.members, m)
 
-		parentPaths := r.ignored
-		r.ignored, isIgnored = matchPaths(parentPaths, r.name(m))
-		pos = r.scanValue(pos+1, depth)
-		r.ignored = parentPaths
-	}
-
-	if !isIgnored {
-		m.end = r.outputOffset(pos)
-		r.members = append(r.members, m)
-	}
 	return r.skipSpace(pos)
 }
 
 // name returns a member's canonical name without the quotes. The name must have been flushed.
 func (r *rewriter) name(m member) []byte {
 	return r.out[m.start+1 : m.colon-1]
-}
-
-// matchPaths reports whether one of the paths refers to the named member itself. If none does, it
-// returns the paths that lead into the member, relative to its value.
-func matchPaths(paths []string, name []byte) (subpaths []string, isMatch bool) {
-	n := len(name)
-	for _, path := range paths {
-		if path == string(name) {
-			return nil, true
-		}
-		if len(path) > n && path[n] == '.' && path[:n] == string(name) {
-			subpaths = append(subpaths, path[n+1:])
-		}
-	}
-	return subpaths, false
-}
-
-// removeTraceAttributes removes a CloudEvent's tracing attributes, which change each time the
-// producer sends the event. Other objects keep all their members.
-func (r *rewriter) removeTraceAttributes(members []member) []member {
-	isCloudEvent := slices.ContainsFunc(members, func(m member) bool {
-		return string(r.name(m)) == "specversion"
-	})
-	if !isCloudEvent {
-		return members
-	}
-
-	return slices.DeleteFunc(members, func(m member) bool {
-		name := r.name(m)
-		return string(name) == "traceparent" || string(name) == "tracestate"
-	})
 }
 
 // replaceBody replaces the output from bodyOffset onward with the comma-separated members. Since

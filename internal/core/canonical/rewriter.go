@@ -7,16 +7,9 @@ import (
 	"sync"
 )
 
-const (
-	// invalid is the position that the scan methods return for a syntax error. It's past the end of
-	// any input, so scanning from it fails too, and callers don't have to check for it after every
-	// step.
-	invalid = math.MaxInt
-
-	// maxPooledInput is the size in bytes of the largest input whose buffers are reused. Without a
-	// limit, steady traffic would keep the buffers for one huge payload alive indefinitely.
-	maxPooledInput = 1 << 20
-)
+// invalid is the position that the scan methods return for a syntax error. It's past the end of any
+// input, so scanning from it fails too, and callers don't have to check for it after every step.
+const invalid = math.MaxInt
 
 // rewriterPool lets payloads reuse each other's buffers. They'd be costly to allocate for every
 // message, because sorting needs room for two copies of the payload.
@@ -43,21 +36,28 @@ type rewriter struct {
 	// object's on top.
 	members []member
 
-	// ignored lists the paths to omit, relative to the value being scanned.
-	ignored []string
+	// large describes the input's large objects and arrays by the position of their opening
+	// bracket. It's nil unless the input is large.
+	large map[int]container
+
+	hasHugeExponent bool // See [Form].
 }
 
 // acquireRewriter takes a rewriter from the pool. The caller must release it.
-func acquireRewriter(in []byte, ignored []string) *rewriter {
+func acquireRewriter(in []byte) *rewriter {
+	// Steady traffic would keep the buffers for one huge payload in the pool indefinitely.
+	if isLarge(in) {
+		return &rewriter{in: in}
+	}
+
 	r, _ := rewriterPool.Get().(*rewriter) // The pool holds no other type.
 	r.in = in
-	r.ignored = ignored
 	return r
 }
 
-// release returns r to the pool. Neither r nor its output may be used afterward.
+// release returns r to the pool. Neither r nor the output of a small input may be used afterward.
 func (r *rewriter) release() {
-	if len(r.in) > maxPooledInput {
+	if isLarge(r.in) {
 		return
 	}
 
@@ -65,16 +65,20 @@ func (r *rewriter) release() {
 	rewriterPool.Put(r)
 }
 
-// rewrite writes the canonical form of the whole input to r.out. It returns false if the input is a
-// bare number or can't be parsed.
-func (r *rewriter) rewrite() bool {
-	// Every JSON value except a number starts with one of these bytes.
+// startsWithValue reports whether the input starts like a JSON value other than a number.
+func (r *rewriter) startsWithValue() bool {
 	const firstBytes = `{["tfn`
-	if strings.IndexByte(firstBytes, r.peek(0)) < 0 {
+	return strings.IndexByte(firstBytes, r.peek(0)) >= 0
+}
+
+// rewrite writes the canonical form of the whole input to r.out, and reports whether the input could
+// be parsed. The depth is as for [rewriter.scanValue].
+func (r *rewriter) rewrite(depth int) bool {
+	if isLarge(r.in) && !r.survey(depth) {
 		return false
 	}
 
-	pos := r.scanValue(0, 0)
+	pos := r.scanValue(0, depth)
 	pos = r.skipSpace(pos)
 	if pos != len(r.in) {
 		return false

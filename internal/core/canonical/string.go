@@ -1,6 +1,7 @@
 package canonical
 
 import (
+	"bytes"
 	"encoding/binary"
 	"encoding/hex"
 	"math/bits"
@@ -65,26 +66,54 @@ func specialByteMask(word uint64) uint64 {
 	return (quotes | backslashes | controls) &^ word & highBits
 }
 
-// scanEscape replaces an escape sequence, or two that form a surrogate pair, with the canonical
-// form of the character.
+// scanEscape replaces an escaped character with its canonical form.
 func (r *rewriter) scanEscape(start int) int {
-	char, size, ok := decodeEscape(r.in[start:])
+	char, size, ok := decodeChar(r.in[start:])
 	if !ok {
 		return invalid
 	}
-	end := start + size
 
-	if utf16.IsSurrogate(char) {
-		low, lowSize, hasLow := decodeEscape(r.in[end:])
-		if combined := utf16.DecodeRune(char, low); hasLow && combined != utf8.RuneError {
-			char = combined
-			end += lowSize
-		}
+	r.drop(start, start+size)
+	r.out = appendChar(r.out, char)
+	return start + size
+}
+
+// Unquote decodes a valid JSON string, in which an unpaired surrogate becomes U+FFFD. The result may
+// share memory with quoted. Package jsontext would allocate six bytes for each line break in
+// canonical text.
+func Unquote(quoted []byte) []byte {
+	text := quoted[1 : len(quoted)-1]
+	if bytes.IndexByte(text, '\\') < 0 {
+		return text
 	}
 
-	r.drop(start, end)
-	r.out = appendChar(r.out, char)
-	return end
+	const controlPrefix = `\u000`
+	out := make([]byte, 0, len(text)-len(controlPrefix)*bytes.Count(text, []byte(controlPrefix)))
+	for {
+		i := bytes.IndexByte(text, '\\')
+		if i < 0 {
+			return append(out, text...)
+		}
+
+		char, size, _ := decodeChar(text[i:])
+		out = append(out, text[:i]...)
+		out = utf8.AppendRune(out, char)
+		text = text[i+max(size, 1):]
+	}
+}
+
+// decodeChar is like [decodeEscape], but combines two escape sequences that form a surrogate pair.
+func decodeChar(text []byte) (char rune, size int, ok bool) {
+	char, size, ok = decodeEscape(text)
+	if !utf16.IsSurrogate(char) {
+		return char, size, ok
+	}
+
+	low, lowSize, hasLow := decodeEscape(text[size:])
+	if combined := utf16.DecodeRune(char, low); hasLow && combined != utf8.RuneError {
+		return combined, size + lowSize, true
+	}
+	return char, size, true
 }
 
 // decodeEscape decodes the escape sequence at the start of text. It returns false if there isn't a

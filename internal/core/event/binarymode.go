@@ -3,8 +3,6 @@ package event
 import (
 	"bytes"
 	"encoding/base64"
-	"encoding/json"
-	"slices"
 	"strings"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -12,65 +10,41 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/canonical"
 )
 
-// standardAttributes lists the attributes defined by the core CloudEvents specification. Any other
-// attribute is an extension.
-var standardAttributes = []string{
-	"specversion", "id", "source", "type", "subject", "time", "datacontenttype", "dataschema",
-}
-
 // toBinaryMode converts a CloudEvent from structured mode (a JSON envelope) to binary mode
 // (attributes in the metadata), so that copies of an event can be compared whichever mode they
-// arrive in. It reads payload, a normalized form of msg.Payload, and returns false unless that's a
-// well-formed structured CloudEvent.
+// arrive in. It reads form, a normalized form of msg.Payload, and returns false unless that's a
+// well-formed structured CloudEvent. If it succeeds, it may have overwritten form.
 //
 // The result has only the event's type, source, subject and canonical data. The other attributes
 // are dropped because producers and brokers may regenerate them when they resend the event.
-func toBinaryMode(msg *message.Message, payload []byte) (*message.Message, bool) {
-	if !mayBeStructured(payload) {
+func toBinaryMode(msg *message.Message, form canonical.Form) (*message.Message, bool) {
+	if !form.MayBeCloudEvent() {
 		return nil, false
 	}
-	members, err := canonical.Members(payload)
-	if err != nil {
-		return nil, false
-	}
-
-	event := structuredEvent(members)
-	if !event.hasContentInData() || !event.matchesMetadata(msg) {
+	event, err := parseStructuredEvent(form.Text)
+	if err != nil || !event.hasContentInData(form.Text) || !event.matchesMetadata(msg) {
 		return nil, false
 	}
 
-	data, ok := event.data()
-	if !ok {
-		return nil, false
-	}
 	metadata, ok := event.binaryMetadata()
 	if !ok {
 		return nil, false
 	}
-	return &message.Message{Metadata: metadata, Payload: canonical.JSON(data)}, true
+	data, ok := event.canonicalData(form)
+	if !ok {
+		return nil, false
+	}
+	return &message.Message{Metadata: metadata, Payload: data}, true
 }
 
-// structuredEvent holds the members of a JSON object that may be a CloudEvent in structured mode.
-type structuredEvent map[string]json.RawMessage
-
-// hasContentInData reports whether e is a CloudEvent whose extensions can safely be ignored. They
-// can't be if the event has no data, because an extension such as dataref may then be its real
-// content.
-func (e structuredEvent) hasContentInData() bool {
+// hasContentInData reports whether e, which was parsed from text, is a CloudEvent whose extensions
+// can safely be ignored. They can't be if the event has no data, because an extension such as dataref
+// may then be its real content.
+func (e structuredEvent) hasContentInData(text []byte) bool {
 	if !hasValue(e["specversion"]) || !hasValue(e["id"]) {
 		return false
 	}
-	if hasValue(e["data"]) || hasValue(e["data_base64"]) {
-		return true
-	}
-
-	for name, raw := range e {
-		isExtension := !slices.Contains(standardAttributes, name)
-		if isExtension && hasValue(raw) {
-			return false
-		}
-	}
-	return true
+	return hasValue(e["data"]) || hasValue(e["data_base64"]) || !hasExtension(text)
 }
 
 // matchesMetadata reports whether the message's metadata either has no CloudEvents ID or repeats
@@ -90,35 +64,35 @@ func (e structuredEvent) matchesMetadata(msg *message.Message) bool {
 	return ok && source == firstMetadata(msg, sourceMetadata)
 }
 
-// data returns the payload that the event would have in binary mode, or false if the data is
-// malformed.
-func (e structuredEvent) data() ([]byte, bool) {
+// canonicalData returns the canonical form of the payload that the event would have in binary mode,
+// or false if the data is malformed. The event must have been parsed from form.
+func (e structuredEvent) canonicalData(form canonical.Form) ([]byte, bool) {
 	contentType, ok := e.stringMember("datacontenttype")
 	if !ok {
 		return nil, false
 	}
-	encoded, ok := e.stringMember("data_base64")
-	if !ok {
+	encoded, err := decodeString(e["data_base64"])
+	if err != nil {
 		return nil, false
 	}
 	raw := e["data"]
 
-	if encoded != "" {
+	if len(encoded) > 0 {
 		if hasValue(raw) {
 			return nil, false // An event can't have both kinds of data.
 		}
-		decoded, err := base64.StdEncoding.DecodeString(encoded)
-		return decoded, err == nil
+		decoded, err := base64.StdEncoding.AppendDecode(nil, encoded)
+		return canonical.JSON(decoded), err == nil
 	}
 
 	// Data in a text format other than JSON, such as XML, is embedded as a JSON string.
 	isJSON := contentType == "" || strings.Contains(strings.ToLower(contentType), "json")
 	if !isJSON && bytes.HasPrefix(raw, []byte(`"`)) {
-		text, ok := e.stringMember("data")
-		return []byte(text), ok
+		text, err := decodeString(raw)
+		return canonical.JSON(text), err == nil
 	}
 
-	return raw, true
+	return form.Part(raw), true
 }
 
 // binaryMetadata returns the event's type, source and subject as binary-mode metadata. It returns
@@ -143,11 +117,6 @@ func (e structuredEvent) binaryMetadata() (message.Metadata, bool) {
 // stringMember decodes the named member, and reports whether it's a valid string. A missing or null
 // member counts as an empty string.
 func (e structuredEvent) stringMember(name string) (string, bool) {
-	raw, ok := e[name]
-	if !ok {
-		return "", true
-	}
-
-	value, err := decodeString(raw)
-	return value, err == nil
+	value, err := decodeString(e[name])
+	return string(value), err == nil
 }

@@ -39,7 +39,7 @@ func preferLegacyBOMID(keyFunc KeyFunc) KeyFunc {
 
 // checkBOM returns an error if [preferLegacyBOMID] has passed over a CloudEvent's ID.
 func (r *Reader) checkBOM(msg *message.Message) error {
-	if !hasBOM(msg) || !mayBeStructured(msg.Payload) {
+	if !hasBOM(msg) || !canonical.MayBeCloudEvent(msg.Payload) {
 		return nil
 	}
 

@@ -5,10 +5,13 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"fmt"
+	"io"
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/canonical"
 	"github.com/watermill-idempotency/idempotency/internal/fault"
@@ -33,13 +36,13 @@ const (
 // changeEvent is the envelope that Debezium sends for a changed row. It has no ID of its own, so
 // [changeEvent.id] derives one from the fields that stay the same when the change is resent.
 type changeEvent struct {
-	Op     string          `json:"op"`
-	Before json.RawMessage `json:"before"`
-	After  json.RawMessage `json:"after"`
-	Source changeSource    `json:"source"`
+	Op     string       `json:"op"`
+	Before rawValue     `json:"before"`
+	After  rawValue     `json:"after"`
+	Source changeSource `json:"source"`
 
 	// Message holds the content of a call to PostgreSQL's pg_logical_emit_message.
-	Message json.RawMessage `json:"message"`
+	Message rawValue `json:"message"`
 
 	// ReadMillis and ReadNanos are the time when the connector read the change. Before version 2.6,
 	// Debezium sends only ReadMillis.
@@ -85,6 +88,10 @@ func decodeChangeCandidates(payload []byte) [2]changeEvent {
 		Payload changeEvent `json:"payload"`
 	}
 
+	for _, candidate := range []*changeEvent{&record.changeEvent, &record.Payload} {
+		candidate.Before.record, candidate.After.record, candidate.Message.record = payload, payload, payload
+	}
+
 	// The error is ignored so that events are recognized even if their connector uses a different
 	// type for some field, which then just stays empty. Invalid JSON leaves every field empty.
 	_ = json.Unmarshal(payload, &record)
@@ -103,17 +110,66 @@ func (c *changeEvent) id() (string, error) {
 
 	// The position isn't unique without the row data, because all the rows of a COPY share one
 	// position.
-	identity, err := json.Marshal([]any{
-		source.Name, source.DB, source.Schema, source.Table, position,
-		c.Op, c.Before, c.After, c.Message,
-	})
+	names, err := json.Marshal([]string{source.Name, source.DB, source.Schema, source.Table, position, c.Op})
 	if err != nil {
 		return "", err
 	}
-	hash := sha256.Sum256(canonical.JSON(identity))
+	hash := hashIdentity(names, c.Before.text, c.After.text, c.Message.text)
 
 	label := strings.Join([]string{source.Name, source.qualifiedTable(), position, c.Op}, "/")
 	return fmt.Sprintf("%.*s/%x", maxChangeLabelRunes, label, hash[:changeHashSize]), nil
+}
+
+// hashIdentity appends values to the JSON array names, and hashes the result's canonical form. If it
+// has none, it's hashed as [json.Marshal] would encode it. The array is never built, because a row
+// can be large.
+func hashIdentity(names []byte, values ...[]byte) []byte {
+	hash := sha256.New()
+	writeArray := func(start []byte, writeValue func(io.Writer, []byte) bool) bool {
+		hash.Reset()
+		hash.Write(bytes.TrimSuffix(start, []byte("]")))
+		for _, value := range values {
+			if value == nil {
+				value = []byte("null")
+			}
+			hash.Write([]byte(","))
+			if !writeValue(hash, value) {
+				return false
+			}
+		}
+		hash.Write([]byte("]"))
+		return true
+	}
+
+	if !writeArray(canonical.JSON(names), canonical.WriteElement) {
+		writeArray(names, writeMarshaled)
+	}
+	return hash.Sum(nil)
+}
+
+// writeMarshaled writes valid JSON the way that [json.Marshal] encodes a [json.RawMessage].
+func writeMarshaled(w io.Writer, value []byte) bool {
+	// Escaping can make the text six times as long, so it's done in pieces of this many bytes.
+	const pieceSize = 4096
+
+	var compact, escaped bytes.Buffer
+	if err := json.Compact(&compact, value); err != nil {
+		return false
+	}
+
+	for text := compact.Bytes(); len(text) > 0; {
+		end := min(pieceSize, len(text))
+		for end < min(pieceSize+utf8.UTFMax, len(text)) && !utf8.RuneStart(text[end]) {
+			end++
+		}
+
+		json.HTMLEscape(&escaped, text[:end])
+		if _, err := escaped.WriteTo(w); err != nil {
+			return false
+		}
+		text = text[end:]
+	}
+	return true
 }
 
 // validate returns an error if no event ID can be derived from the change. The error names all the
@@ -181,7 +237,7 @@ func (c *changeEvent) position() changeFields {
 // resemblesEnvelope reports whether the record has at least part of a Debezium envelope. An "op"
 // field alone isn't enough, because a flattened row may have a column with that name.
 func (c *changeEvent) resemblesEnvelope() bool {
-	hasRow := c.Before != nil || c.After != nil
+	hasRow := c.Before.text != nil || c.After.text != nil
 	hasSource := c.Source != changeSource{}
 	return c.Op != "" && (hasRow || hasSource)
 }
@@ -218,6 +274,18 @@ func (f changeFields) missingNames() string {
 		}
 	}
 	return strings.Join(names, ", ")
+}
+
+// rawValue is like [json.RawMessage], but shares memory with the record that it's decoded from.
+type rawValue struct {
+	record []byte // This has to be set before decoding.
+	text   []byte
+}
+
+// UnmarshalJSONFrom is called by [json.Unmarshal].
+func (v *rawValue) UnmarshalJSONFrom(decoder *jsontext.Decoder) (err error) {
+	v.text, err = readValue(decoder, v.record)
+	return err
 }
 
 // rawUint holds the digits of a non-negative JSON integer exactly as they were written.

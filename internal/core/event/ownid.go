@@ -9,6 +9,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/canonical"
 	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
@@ -50,11 +51,11 @@ func findOwnID(msg *message.Message) (description, fix string) {
 	}
 
 	if name != "" {
-		description = fmt.Sprintf("metadata %q", name)
+		description = fmt.Sprintf("metadata %.64q", name)
 		if _, err := CloudEventKey(msg); err == nil {
 			return description, useCloudEventKey
 		}
-		return description, fmt.Sprintf("use WithKey(MetadataKey(%q))", name)
+		return description, fmt.Sprintf("use WithKey(MetadataKey(%.64q))", name)
 	}
 
 	if hasDistinctCloudEventID(msg) {
@@ -105,7 +106,7 @@ func isIDName(name string) bool {
 // unrelated to the message's UUID. It does the cheap checks first, because parsing every payload
 // would slow down correctly configured services.
 func hasDistinctCloudEventID(msg *message.Message) bool {
-	if !mayBeStructured(msg.Payload) {
+	if !canonical.MayBeCloudEvent(msg.Payload) {
 		return false
 	}
 
