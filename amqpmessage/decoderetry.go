@@ -3,6 +3,7 @@ package amqpmessage
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"time"
 
@@ -95,11 +96,11 @@ func (s *subscription) keyWithoutPayloadLocked(msg *message.Message) string {
 // ahead, because it has either decoded the delivery or given up.
 func (s *subscription) retryDecoding(ctx context.Context, pending *pendingDecode, err error) {
 	fields := s.logFields.Add(watermill.LogFields{
-		"message_uuid": formatValue(pending.delivery.Headers[uuidHeader]),
+		"message_uuid": fmt.Sprintf("%.255s", formatValue(pending.delivery.Headers[uuidHeader])),
 		"message_id":   pending.delivery.MessageId,
 	})
 	if s.mayBeTemporary(err) {
-		s.logger.Error("Cannot decode message; retrying", err, fields)
+		s.logger.Error("Cannot decode message; retrying", shortError{cause: err}, fields)
 	}
 
 	for s.mayBeTemporary(err) {
@@ -172,7 +173,7 @@ func (s *subscription) skipUndecodable(
 ) {
 	if hasDeadLetterExchange(s.config) || s.config.Consume.NoRequeueOnNack {
 		s.logger.Error("Cannot decode message; rejecting it, so RabbitMQ will dead-letter it "+
-			"(or delete it if the queue has no dead-letter exchange)", err, fields)
+			"(or delete it if the queue has no dead-letter exchange)", shortError{cause: err}, fields)
 		pending.consumer.reject(pending.delivery)
 		return
 	}
@@ -180,7 +181,7 @@ func (s *subscription) skipUndecodable(
 	// Rejecting the message could delete it, so keep retrying outside of its key's queue.
 	s.logger.Error("Cannot decode message, so later messages will overtake it while decoding is retried; "+
 		"set x-dead-letter-exchange on the queue to have such messages dead-lettered",
-		err, fields)
+		shortError{cause: err}, fields)
 	s.decodeRetries.Go(func() { s.retryDecodingIndefinitely(ctx, pending) })
 }
 
@@ -234,4 +235,18 @@ func (d *decodeSamples) otherThan(failed *amqp091.Delivery) *amqp091.Delivery {
 		}
 	}
 	return nil
+}
+
+// shortError has only the start of another error's text. A marshaler can quote a whole
+// payload or header, which would make a log line too long.
+type shortError struct {
+	cause error
+}
+
+func (e shortError) Error() string {
+	return fmt.Sprintf("%.1000s", e.cause.Error())
+}
+
+func (e shortError) Unwrap() error {
+	return e.cause
 }

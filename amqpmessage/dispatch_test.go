@@ -3,10 +3,13 @@ package amqpmessage_test
 import (
 	"cmp"
 	"errors"
+	"fmt"
+	"log/slog"
 	"strings"
 	"sync/atomic"
 	"testing"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
 	"github.com/ThreeDotsLabs/watermill/message"
 	amqp091 "github.com/rabbitmq/amqp091-go"
@@ -118,4 +121,39 @@ func TestAnUnreadableMessageStaysWithoutADeadLetterExchange(t *testing.T) {
 
 	require.Equal(t, []string{"0"}, s.ack(1))
 	require.Contains(t, s.log.String(), "x-dead-letter-exchange")
+}
+
+// quoting is a marshaler that refuses every message, and quotes its payload.
+type quoting struct{ amqpmessage.Marshaler }
+
+// Unmarshal implements amqp.Marshaler.
+func (quoting) Unmarshal(delivery amqp091.Delivery) (*message.Message, error) {
+	return nil, fmt.Errorf("%w: %s", amqpmessage.ErrMalformed, delivery.Body)
+}
+
+// lineLength is an io.Writer that keeps the length of the log line about an undecodable message.
+type lineLength struct{ atomic.Int64 }
+
+func (l *lineLength) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), "Cannot decode message") {
+		l.Store(int64(len(line)))
+	}
+	return len(line), nil
+}
+
+func TestAnUnreadableMessageMakesAShortLogLine(t *testing.T) {
+	t.Parallel()
+	q, length := newQueue(t, nil), &lineLength{}
+	q.publish(message.NewMessage(strings.Repeat("u", 50_000), make([]byte, 1<<20)))
+	q.config.Marshaler = quoting{}
+	logger := watermill.NewSlogLogger(slog.New(slog.NewJSONHandler(length, nil)))
+	subscriber, err := amqpmessage.ParallelByKey(q.config, 2, func(*message.Message) string { return "" }, logger)
+	require.NoError(t, err)
+
+	_, err = subscriber.Subscribe(t.Context(), q.name)
+	require.NoError(t, err)
+	await(t, func() bool { return length.Load() > 0 })
+
+	require.NoError(t, subscriber.Close())
+	require.Less(t, length.Load(), int64(16<<10))
 }

@@ -75,7 +75,8 @@ func (d *decoder) decodeWithRetries(
 	if d.isMalformed(record, err) {
 		return giveUpDecoding(record, err, logger)
 	}
-	logger.Error("kafkamessage: can't decode an event; retrying", err, watermill.LogFields{"offset": record.Offset})
+	logger.Error("kafkamessage: can't decode an event; retrying",
+		shortError{cause: err}, watermill.LogFields{"offset": record.Offset})
 
 	for sleep(ctx, decodeRetryInterval) {
 		// Decide this before the attempt. If an outage ended between a failed attempt and the
@@ -163,6 +164,20 @@ func (d *decoder) hasOnlyFailed() bool {
 
 func giveUpDecoding(record *sarama.ConsumerMessage, err error, logger watermill.LoggerAdapter) *decodedRecord {
 	logger.Error("kafkamessage: giving up on decoding an event; passing it on to be parked or dead-lettered",
-		err, watermill.LogFields{"offset": record.Offset})
+		shortError{cause: err}, watermill.LogFields{"offset": record.Offset})
 	return &decodedRecord{msg: newUnreadableMessage(record, err), key: record.Key}
+}
+
+// shortError has only the start of another error's text. An Unmarshaler can quote a whole
+// record, which would make a log line too long.
+type shortError struct {
+	cause error
+}
+
+func (e shortError) Error() string {
+	return fmt.Sprintf("%.1000s", e.cause.Error())
+}
+
+func (e shortError) Unwrap() error {
+	return e.cause
 }

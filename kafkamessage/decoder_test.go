@@ -3,12 +3,15 @@ package kafkamessage
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/IBM/sarama"
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 )
@@ -102,4 +105,16 @@ func TestAKeyFromTheUnmarshalerKeepsItsOrderAfterAnError(t *testing.T) {
 			msg.Ack()
 		}
 	})
+}
+
+func TestAnErrorThatQuotesTheRecordIsShortenedForTheLog(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	logger := watermill.NewSlogLogger(slog.New(slog.NewJSONHandler(&out, nil)))
+	record := &sarama.ConsumerMessage{Value: make([]byte, 1<<20)}
+
+	giveUpDecoding(record, fmt.Errorf("can't read %s", record.Value), logger)
+
+	require.Contains(t, out.String(), "can't read")
+	require.Less(t, out.Len(), 16<<10)
 }

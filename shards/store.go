@@ -167,7 +167,7 @@ func (s *Store) hasShardFor(id string) bool {
 func (s *Store) member(name string) (*member, error) {
 	m := s.members[name]
 	if m == nil {
-		return nil, fmt.Errorf("%w: unknown shard %q; add it to the shards passed to shards.New or shards.NewLazy",
+		return nil, fmt.Errorf("%w: unknown shard %.255q; add it to the shards passed to shards.New or shards.NewLazy",
 			idempotency.ErrSetup, name)
 	}
 	return m, nil

@@ -208,7 +208,7 @@ func TestLongErrors(t *testing.T) {
 		require.LessOrEqual(t, len(err.Error()), 1000, "a dead-letter queue must be able to publish it")
 		require.True(t, utf8.ValidString(err.Error()))
 		require.Contains(t, err.Error(), "out of paper")
-		require.Contains(t, b.logs.All()[0], cause.Error())
+		require.Regexp(t, `éé \.\.\. \(shortened for the log\) \.\.\. é+ out of paper`, b.logs.All()[0])
 	})
 }
 

@@ -121,13 +121,13 @@ func (d Delay) DueAt() (time.Time, error) {
 
 	until, err := time.Parse(time.RFC3339, d.Until)
 	if err != nil {
-		return time.Time{}, fmt.Errorf("can't read the due time %q in metadata %q; "+
+		return time.Time{}, fmt.Errorf("can't read the due time %.64q in metadata %q; "+
 			"use RFC 3339 format (such as 2030-01-31T12:00:00Z) with a year no later than %d, "+
 			"or set the delay with delay.Message",
 			d.Until, delay.DelayedUntilKey, maxYear)
 	}
 	if until.Year() > maxYear {
-		return time.Time{}, fmt.Errorf("can't store the due time %q; the year must be %d or earlier",
+		return time.Time{}, fmt.Errorf("can't store the due time %.64q; the year must be %d or earlier",
 			d.Until, maxYear)
 	}
 

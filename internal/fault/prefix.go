@@ -26,7 +26,7 @@ func WithoutPrefix(err error) error {
 	if trimmed == text {
 		return err
 	}
-	return shortError{text: trimmed, cause: err}
+	return WithText(err, trimmed)
 }
 
 // TrimPrefixes is [WithoutPrefix] for an error's text.

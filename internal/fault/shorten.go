@@ -13,7 +13,13 @@ func Shorten(err error) error {
 	if len(text) <= limits.MaxErrorText {
 		return err
 	}
-	return shortError{text: cutMiddle(text), cause: err}
+
+	// The end of the message describes the innermost cause.
+	const gap = " ... (see the log for the full error) ... "
+	const tailLength = limits.MaxErrorText / 4
+	const headLength = limits.MaxErrorText - tailLength - len(gap)
+
+	return WithText(err, CutMiddle(text, headLength, gap, tailLength))
 }
 
 // StorableText shortens err's message and replaces the characters that databases reject.
@@ -22,11 +28,17 @@ func StorableText(err error) string {
 	return strings.ReplaceAll(text, "\x00", "?")
 }
 
-// cutMiddle shortens an overlong message. It keeps the end, which describes the innermost cause.
-func cutMiddle(text string) string {
-	const gap = " ... (see the log for the full error) ... "
-	const tailLength = limits.MaxErrorText / 4
-	const headLength = limits.MaxErrorText - tailLength - len(gap)
+// WithText returns an error that wraps err, but has text as its message.
+func WithText(err error, text string) error {
+	return shortError{text: text, cause: err}
+}
+
+// CutMiddle replaces all but the start and the end of text with gap, unless there's nothing between
+// them. The lengths are in bytes.
+func CutMiddle(text string, headLength int, gap string, tailLength int) string {
+	if len(text) <= headLength+tailLength {
+		return text
+	}
 
 	head := text[:headLength]
 	tail := text[len(text)-tailLength:]

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"strings"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -13,38 +14,75 @@ import (
 
 // Tidy wraps a user's logger so that a line's error doesn't repeat the line's prefix, and is never
 // nil. Watermill's loggers would print "<nil>", so an error line without a cause gets the problem
-// that it states. [To] and [Default] already do the same. Tidy returns nil if logger is nil.
+// that it states. It also shortens long lines; see [fit]. [To] and [Default] already do the same.
+// Tidy returns nil if logger is nil.
 func Tidy(logger watermill.LoggerAdapter) watermill.LoggerAdapter {
 	if logger == nil {
 		return nil
 	}
-	return tidyLogger{LoggerAdapter: logger}
+	return &tidyLogger{logger: logger}
 }
 
 type tidyLogger struct {
-	watermill.LoggerAdapter
+	logger watermill.LoggerAdapter
+
+	// fields come from With. They're passed on with each line, because they count toward its length.
+	fields watermill.LogFields
 }
 
-func (l tidyLogger) Error(line string, err error, fields watermill.LogFields) {
+func (l *tidyLogger) Error(line string, err error, fields watermill.LogFields) {
 	if err == nil {
 		err = problemOf(line)
 	}
 	if strings.HasPrefix(line, fault.Prefix) {
 		err = fault.WithoutPrefix(err)
 	}
-	l.LoggerAdapter.Error(line, err, fields)
+
+	all := append(l.allFields(fields), field{key: "error", value: err})
+	line = fit(line, all)
+
+	last := len(all) - 1
+	err, _ = all[last].value.(error) // It's still an error.
+	l.logger.Error(line, err, toLogFields(all[:last]))
 }
 
-func (l tidyLogger) Info(line string, fields watermill.LogFields) {
-	l.LoggerAdapter.Info(line, tidyFields(line, fields))
+func (l *tidyLogger) Info(line string, fields watermill.LogFields) {
+	l.logger.Info(l.tidy(line, fields))
 }
 
-func (l tidyLogger) Debug(line string, fields watermill.LogFields) {
-	l.LoggerAdapter.Debug(line, tidyFields(line, fields))
+func (l *tidyLogger) Debug(line string, fields watermill.LogFields) {
+	l.logger.Debug(l.tidy(line, fields))
 }
 
-func (l tidyLogger) With(fields watermill.LogFields) watermill.LoggerAdapter {
-	return Tidy(l.LoggerAdapter.With(fields))
+func (l *tidyLogger) Trace(line string, fields watermill.LogFields) {
+	l.logger.Trace(l.tidy(line, fields))
+}
+
+func (l *tidyLogger) With(fields watermill.LogFields) watermill.LoggerAdapter {
+	return &tidyLogger{logger: l.logger, fields: l.fields.Add(fields)}
+}
+
+// tidy prepares a line for the levels that have no parameter for an error.
+func (l *tidyLogger) tidy(line string, fields watermill.LogFields) (string, watermill.LogFields) {
+	all := l.allFields(tidyFields(line, fields))
+	line = fit(line, all)
+	return line, toLogFields(all)
+}
+
+func (l *tidyLogger) allFields(fields watermill.LogFields) []field {
+	var all []field
+	for key, value := range l.fields.Add(fields) {
+		all = append(all, field{key: key, value: value})
+	}
+	return all
+}
+
+func toLogFields(all []field) watermill.LogFields {
+	fields := make(watermill.LogFields, len(all))
+	for _, f := range all {
+		fields[f.key] = f.value
+	}
+	return fields
 }
 
 // problemOf returns the part of a line that comes before its advice.
@@ -65,26 +103,34 @@ func tidyFields(line string, fields watermill.LogFields) watermill.LogFields {
 // tidyHandler is [Tidy] for package slog, whose lines can simply leave out a nil error.
 type tidyHandler struct {
 	slog.Handler
+
+	// attrs come from WithAttrs, and are kept for the same reason as the fields of [tidyLogger].
+	attrs []slog.Attr
 }
 
 func (h tidyHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return tidyHandler{Handler: h.Handler.WithAttrs(attrs)}
+	return tidyHandler{Handler: h.Handler, attrs: slices.Concat(h.attrs, attrs)}
 }
 
 func (h tidyHandler) Handle(ctx context.Context, record slog.Record) error {
 	hasPrefix := strings.HasPrefix(record.Message, fault.Prefix)
 
-	tidied := slog.NewRecord(record.Time, record.Level, record.Message, record.PC)
-	for attr := range record.Attrs {
+	var fields []field
+	for _, attr := range slices.AppendSeq(slices.Clone(h.attrs), record.Attrs) {
 		value := attr.Value.Any()
 		if value == nil {
 			continue
 		}
 
 		if err, isError := value.(error); isError && hasPrefix {
-			attr.Value = slog.AnyValue(fault.WithoutPrefix(err))
+			value = fault.WithoutPrefix(err)
 		}
-		tidied.AddAttrs(attr)
+		fields = append(fields, field{key: attr.Key, value: value})
+	}
+
+	tidied := slog.NewRecord(record.Time, record.Level, fit(record.Message, fields), record.PC)
+	for _, f := range fields {
+		tidied.AddAttrs(slog.Any(f.key, f.value))
 	}
 	return h.Handler.Handle(ctx, tidied)
 }

@@ -7,6 +7,9 @@ import (
 	"time"
 )
 
+// maxQuotedTimestamp is how many characters of a bad timestamp an error quotes.
+const maxQuotedTimestamp = 64
+
 // timestampPattern splits an uppercased timestamp into its date, time of day and time zone.
 //
 // An offset may be followed by a suffix, which is ignored: Go's Time.String adds the zone's name
@@ -34,14 +37,18 @@ func parseTimestamp(value string) (time.Time, error) {
 
 	if parts, ok := splitTimestamp(value); ok {
 		if parts.offset == "" {
-			return time.Time{}, fmt.Errorf("time %q has no time zone; "+
-				"have the producer append Z or an offset such as +01:00", value)
+			return time.Time{}, fmt.Errorf("time %.*q has no time zone; "+
+				"have the producer append Z or an offset such as +01:00", maxQuotedTimestamp, value)
 		}
 		if variant, ok := parts.parse(); ok {
 			return variant, nil
 		}
 	}
 
+	// The parser's error quotes the whole value, twice.
+	if len(value) > maxQuotedTimestamp {
+		rfc3339Err = fmt.Errorf("can't parse time %.*q... (%d bytes)", maxQuotedTimestamp, value, len(value))
+	}
 	return time.Time{}, fmt.Errorf("%w; have the producer use RFC 3339 format, such as 2026-02-03T04:05:06Z",
 		rfc3339Err)
 }

@@ -59,7 +59,7 @@ func (c *Context) noteOutgoing(key outgoingKey, messages []*message.Message) err
 		}
 
 		if earlier, ok := c.outgoing[key]; ok && !earlier.isUndone() {
-			err := fault.Incomplete(fmt.Errorf("topic %q received two messages with event ID %q, "+
+			err := fault.Incomplete(fmt.Errorf("topic %.255q received two messages with event ID %.255q, "+
 				"so a consumer would take only one; give each message its own event ID "+
 				"by passing a different role to OutgoingID, such as one that includes the line item number",
 				key.topic, key.eventID))
