@@ -14,7 +14,7 @@ type metadata struct {
 	// Text holds the entries whose name and value are valid UTF-8.
 	Text map[string]string `json:"text,omitempty"`
 
-	// Binary holds the other entries, which JSON strings would corrupt.
+	// Binary holds the other entries, which JSON strings would corrupt, and those that they'd bloat.
 	Binary []binaryEntry `json:"binary,omitempty"`
 
 	// IsNil says whether a zero-length payload is nil or empty, and is absent for other payloads.
@@ -32,7 +32,7 @@ type binaryEntry struct {
 func EncodeMetadata(msg *message.Message) []byte {
 	stored := metadata{Text: make(map[string]string, len(msg.Metadata))}
 	for name, value := range msg.Metadata {
-		if utf8.ValidString(name) && utf8.ValidString(value) {
+		if suitsJSON(name) && suitsJSON(value) {
 			stored.Text[name] = value
 		} else {
 			stored.Binary = append(stored.Binary, binaryEntry{Name: []byte(name), Value: []byte(value)})
@@ -47,6 +47,20 @@ func EncodeMetadata(msg *message.Message) []byte {
 	// Marshaling can't fail for these types.
 	data, _ := json.Marshal(stored)
 	return data
+}
+
+// suitsJSON reports whether text should be stored as a JSON string. Some characters take six bytes
+// there, so a long text that's full of them is smaller in base64.
+func suitsJSON(text string) bool {
+	const shortText, maxEscapedShare = 64, 4
+
+	escaped := 0
+	for _, c := range []byte(text) {
+		if c < ' ' || c == '<' || c == '>' || c == '&' {
+			escaped++
+		}
+	}
+	return utf8.ValidString(text) && (len(text) <= shortText || escaped <= len(text)/maxEscapedShare)
 }
 
 // DecodeMetadata restores what [EncodeMetadata] stored. msg must already have its stored payload.

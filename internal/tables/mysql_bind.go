@@ -3,7 +3,6 @@ package tables
 import (
 	"encoding/hex"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 )
@@ -20,74 +19,136 @@ type BoundSQL string
 // prepared statement would cost another round trip, and would convert strings to the session's
 // character set, which a handler may have changed.
 func Bind(query string, args ...any) string {
-	// Replace everything in a single pass, since a value may itself look like a placeholder.
-	return strings.NewReplacer(argReplacements(args)...).Replace(query)
-}
+	// An argument can be a large payload, so the statement is allocated once and written in place.
+	var out strings.Builder
+	out.Grow(len(query) + literalsSize(args))
 
-// argReplacements pairs $1, $2 and so on with the arguments' literals, for [strings.NewReplacer].
-func argReplacements(args []any) []string {
-	replacements := make([]string, 0, 2*len(args))
+	// Only the query is searched, since a value may itself look like a placeholder.
+	for {
+		before, after, found := strings.Cut(query, "$")
+		out.WriteString(before)
+		if !found {
+			return out.String()
+		}
 
-	// Go backward so that the replacer tries $10 before $1.
-	for i, arg := range slices.Backward(args) {
-		replacements = append(replacements, "$"+strconv.Itoa(i+1), literal(arg))
+		query = strings.TrimLeft(after, "0123456789")
+		digits := after[:len(after)-len(query)]
+		if n, err := strconv.Atoi(digits); err == nil && 1 <= n && n <= len(args) {
+			writeLiteral(&out, args[n-1])
+		} else {
+			out.WriteString("$" + digits)
+		}
 	}
-	return replacements
 }
 
-// literal returns the SQL for an argument. Types without a case of their own aren't escaped, so
+// literalsSize estimates how many bytes the arguments take up in a statement.
+func literalsSize(args []any) int {
+	// This leaves room for a number, or for the text around a string.
+	const overhead = 24
+
+	size := overhead * len(args)
+	for _, arg := range args {
+		switch arg := arg.(type) {
+		case []byte:
+			size += encodedSize(arg)
+		case string:
+			size += encodedSize(arg)
+		case BoundSQL:
+			size += len(arg)
+		case RowList:
+			for _, row := range arg {
+				size += literalsSize(row)
+			}
+		}
+	}
+	return size
+}
+
+func encodedSize[T string | []byte](value T) int {
+	if needsHex(value) {
+		return hex.EncodedLen(len(value))
+	}
+	return len(value)
+}
+
+// writeLiteral writes the SQL for an argument. Types without a case of their own aren't escaped, so
 // they must be numbers or booleans.
-func literal(arg any) string {
+func writeLiteral(out *strings.Builder, arg any) {
 	switch arg := arg.(type) {
 	case nil:
-		return "null"
+		out.WriteString("null")
 	case []byte:
-		return stringLiteral(string(arg))
+		writeString(out, arg)
 	case string:
-		return stringLiteral(arg)
+		writeString(out, arg)
 	case KeyList:
-		return keyListLiteral(arg)
+		writeKeyList(out, arg)
 	case RowList:
-		return rowListLiteral(arg)
+		writeRowList(out, arg)
 	case BoundSQL:
-		return string(arg)
+		out.WriteString(string(arg))
 	default:
-		return fmt.Sprint(arg)
+		out.WriteString(fmt.Sprint(arg))
 	}
 }
 
-// stringLiteral returns a literal that means the same bytes in any character set and SQL mode that
-// a handler may leave behind. It uses hex only where necessary, to keep the server's logs readable.
-func stringLiteral(value string) string {
-	if strings.ContainsFunc(value, needsHex) {
-		return "x'" + hex.EncodeToString([]byte(value)) + "'"
-	}
-	return "_binary'" + value + "'"
-}
+// writeString writes a literal that means the same bytes in any character set and SQL mode that a
+// handler may leave behind. It uses hex only where necessary, to keep the server's logs readable.
+func writeString[T string | []byte](out *strings.Builder, value T) {
+	const hexDigits = "0123456789abcdef"
 
-func needsHex(r rune) bool {
-	isPrintableASCII := r >= ' ' && r <= '~'
-	return !isPrintableASCII || r == '\'' || r == '\\'
-}
-
-// keyListLiteral returns a two-column query with a row for each key, for use in a FROM clause.
-func keyListLiteral(keys KeyList) string {
-	selects := make([]string, len(keys))
-	for i, key := range keys {
-		selects[i] = "select " + stringLiteral(key[0]) + "," + stringLiteral(key[1])
-	}
-	return strings.Join(selects, " union all ")
-}
-
-// rowListLiteral returns the rows in the form "(1,2),(3,4)".
-func rowListLiteral(rows RowList) string {
-	tuples := make([]string, len(rows))
-	for i, row := range rows {
-		values := make([]string, len(row))
-		for j, value := range row {
-			values[j] = literal(value)
+	if needsHex(value) {
+		out.WriteString("x'")
+		for i := range len(value) {
+			out.WriteByte(hexDigits[value[i]>>4])
+			out.WriteByte(hexDigits[value[i]&0xf])
 		}
-		tuples[i] = "(" + strings.Join(values, ",") + ")"
+	} else {
+		out.WriteString("_binary'")
+		for i := range len(value) {
+			out.WriteByte(value[i])
+		}
 	}
-	return strings.Join(tuples, ",")
+	out.WriteByte('\'')
+}
+
+func needsHex[T string | []byte](value T) bool {
+	for i := range len(value) {
+		r := value[i]
+		isPrintableASCII := r >= ' ' && r <= '~'
+		if !isPrintableASCII || r == '\'' || r == '\\' {
+			return true
+		}
+	}
+	return false
+}
+
+// writeKeyList writes a two-column query with a row for each key, for use in a FROM clause.
+func writeKeyList(out *strings.Builder, keys KeyList) {
+	for i, key := range keys {
+		if i > 0 {
+			out.WriteString(" union all ")
+		}
+		out.WriteString("select ")
+		writeString(out, key[0])
+		out.WriteByte(',')
+		writeString(out, key[1])
+	}
+}
+
+// writeRowList writes the rows in the form "(1,2),(3,4)".
+func writeRowList(out *strings.Builder, rows RowList) {
+	for i, row := range rows {
+		if i > 0 {
+			out.WriteByte(',')
+		}
+		out.WriteByte('(')
+		for j, value := range row {
+			if j > 0 {
+				out.WriteByte(',')
+			}
+			writeLiteral(out, value)
+		}
+		out.WriteByte(')')
+	}
 }

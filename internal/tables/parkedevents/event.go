@@ -107,6 +107,14 @@ func hashContent(e parked.Event) string {
 func hashParts(parts ...string) string {
 	const hashBytes = 16
 
-	sum := sha256.Sum256([]byte(strings.Join(parts, "\x00")))
+	joined := make([]byte, 0, 256) // A constant capacity keeps typical keys on the stack.
+	for i, part := range parts {
+		if i > 0 {
+			joined = append(joined, 0)
+		}
+		joined = append(joined, part...)
+	}
+
+	sum := sha256.Sum256(joined)
 	return hex.EncodeToString(sum[:hashBytes])
 }
