@@ -164,13 +164,24 @@ func (s *poolShare) cancelRequest() {
 	})
 }
 
+// setHasEvents and setWorkers are called after every poll. An update visits every share, so they skip
+// it for an idle one. Only the scheduler's goroutine writes their fields.
 func (s *poolShare) setHasEvents(hasEvents bool) {
+	if hasEvents == s.hasEvents {
+		return
+	}
+
 	s.limiter.update(func() {
 		s.hasEvents = hasEvents
 	})
 }
 
 func (s *poolShare) setWorkers(workers int) {
+	// A share with workers needs the update, which makes its reservation expire.
+	if workers == 0 && s.workers == 0 {
+		return
+	}
+
 	s.limiter.update(func() {
 		s.workers = workers
 	})

@@ -15,10 +15,11 @@ import (
 func (t *Table) Maintain(ctx context.Context, name string) error {
 	const action = "maintain the parking tables"
 
-	err := t.withNameLock(ctx, name, func(tx nameTx) error {
-		return tx.exec(ctx, tx.noteServed, name)
+	var mayHaveEvents bool
+	err := t.transact(ctx, t.tables.Writers, mayBeLost, func(conn tables.Conn) error {
+		return conn.Scan(ctx, t.noteServed, []any{name}, &mayHaveEvents)
 	})
-	if err != nil {
+	if err != nil || !mayHaveEvents {
 		return tables.WrapError(action, err)
 	}
 

@@ -75,10 +75,15 @@ type indexScanDialect struct {
 // Begin implements [tables.Dialect]. The idle timeout keeps a frozen instance from holding a name's
 // lock indefinitely.
 func (d indexScanDialect) Begin(ctx context.Context, conn *sql.Conn) error {
-	statement := tables.BeginOwn +
-		`; set local enable_seqscan = off; set local enable_bitmapscan = off; set local idle_in_transaction_session_timeout = '25s'`
+	// These are the settings of [tables.BeginOwn] and a few more, all in one statement.
+	const begin = `begin read write, isolation level read committed;
+		select set_config('enable_sort', 'off', true), set_config('jit', 'off', true),
+			set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true),
+			set_config('idle_in_transaction_session_timeout', '25s', true), `
+
+	statement := begin + tables.RestoreSynchronousCommit
 	if d.durability == mayBeLost {
-		statement += "; set local synchronous_commit = off"
+		statement = begin + "set_config('synchronous_commit', 'off', true)"
 	}
 
 	_, err := conn.ExecContext(ctx, statement)
