@@ -125,7 +125,7 @@ func TestLargeMessages(t *testing.T) { //nolint:paralleltest // It measures.
 }
 
 // TestLimits tries each limit at or just below its value, and far above it. Another ordering key has to keep flowing either way. To cap
-// its memory too, build it with go test -c and run it after ulimit -v 6000000.
+// its memory too, build it with go test -c and run one subtest at a time after ulimit -v 6000000.
 func TestLimits(t *testing.T) { //nolint:paralleltest // It measures.
 	servers.SkipIfShort(t)
 	withID := func(size int) *message.Message { return message.NewMessage(strings.Repeat("i", size), nil) }
@@ -159,6 +159,7 @@ func TestLimits(t *testing.T) { //nolint:paralleltest // It measures.
 		{"returned bytes", dbtest.PGXPool, "dead letter", paths["returned"], withPayload, 64*mib - 1024, 512 * mib, "limit"},
 		{"returned messages", dbtest.PGXPool, "dead letter", returnMany, withCount, 10_000, 1_000_000, "limit"},
 		{"parked", dbtest.PGXPool, "parked", paths["parked"], withPayload, 128*mib - 1024, 512 * mib, "but the limit is 134217728"},
+		{"request", dbtest.PGXPool, "dead letter", paths["request"], withRequest, 450*mib - 1024, 900 * mib, "request can't be saved"},
 		{"parked on MySQL", dbtest.MySQL, "parked", paths["parked"], withPayload, 8*mib - 4096, 120 * mib, "max_allowed_packet"},
 		{"returned on MySQL", dbtest.MySQL, "dead letter", paths["returned"], withPayload, 8*mib - 4096, 60 * mib, "max_allowed_packet"},
 		{"request on MySQL", dbtest.MySQL, "dead letter", paths["request"], withRequest, 7 * mib, 120 * mib, "request can't be saved"},
