@@ -57,8 +57,8 @@ func New(payload []byte, ignored ...string) Form {
 	return form
 }
 
-// Borrow is like [New], but may use a pooled buffer. The result is valid only until the caller calls
-// release.
+// Borrow is like [New], but may use a pooled buffer. The result is valid only until the caller
+// calls release.
 func Borrow(payload []byte, ignored ...string) (form Form, release func()) {
 	r := acquireRewriter(TrimStart(payload))
 	if !r.startsWithValue() || !r.rewrite(0) {

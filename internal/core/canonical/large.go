@@ -9,8 +9,8 @@ import (
 
 // Sorting an object in the output takes a second copy of it and 32 bytes for each member, and the
 // buffers leave garbage as they grow. That's fastest for ordinary payloads, but can take 40 times
-// the input's size. So a large input is surveyed first, which lets each buffer be allocated once, and
-// its large objects are sorted before they're written.
+// the input's size. So a large input is surveyed first, which lets each buffer be allocated once,
+// and its large objects are sorted before they're written.
 const (
 	// These are sizes in bytes.
 	minLargeInput     = 256 << 10

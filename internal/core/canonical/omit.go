@@ -55,8 +55,8 @@ func omit(text []byte, paths []string) []byte {
 }
 
 // appendWithout appends the value at pos to out, leaving out the members at the given paths. It
-// also returns the position after the value. The output never overtakes the input, so they can share
-// memory.
+// also returns the position after the value. The output never overtakes the input, so they can
+// share memory.
 func appendWithout(out, text []byte, pos int, paths []string) (_ []byte, end int) {
 	isObject := text[pos] == '{'
 	if len(paths) == 0 || (!isObject && text[pos] != '[') {

@@ -71,8 +71,8 @@ func (r *rewriter) startsWithValue() bool {
 	return strings.IndexByte(firstBytes, r.peek(0)) >= 0
 }
 
-// rewrite writes the canonical form of the whole input to r.out, and reports whether the input could
-// be parsed. The depth is as for [rewriter.scanValue].
+// rewrite writes the canonical form of the whole input to r.out, and reports whether the input
+// could be parsed. The depth is as for [rewriter.scanValue].
 func (r *rewriter) rewrite(depth int) bool {
 	if isLarge(r.in) && !r.survey(depth) {
 		return false

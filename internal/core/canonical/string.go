@@ -78,8 +78,8 @@ func (r *rewriter) scanEscape(start int) int {
 	return start + size
 }
 
-// Unquote decodes a valid JSON string, in which an unpaired surrogate becomes U+FFFD. The result may
-// share memory with quoted. Package jsontext would allocate six bytes for each line break in
+// Unquote decodes a valid JSON string, in which an unpaired surrogate becomes U+FFFD. The result
+// may share memory with quoted. Package jsontext would allocate six bytes for each line break in
 // canonical text.
 func Unquote(quoted []byte) []byte {
 	text := quoted[1 : len(quoted)-1]

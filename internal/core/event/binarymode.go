@@ -38,8 +38,8 @@ func toBinaryMode(msg *message.Message, form canonical.Form) (*message.Message, 
 }
 
 // hasContentInData reports whether e, which was parsed from text, is a CloudEvent whose extensions
-// can safely be ignored. They can't be if the event has no data, because an extension such as dataref
-// may then be its real content.
+// can safely be ignored. They can't be if the event has no data, because an extension such as
+// dataref may then be its real content.
 func (e structuredEvent) hasContentInData(text []byte) bool {
 	if !hasValue(e["specversion"]) || !hasValue(e["id"]) {
 		return false

@@ -120,9 +120,9 @@ func (c *changeEvent) id() (string, error) {
 	return fmt.Sprintf("%.*s/%x", maxChangeLabelRunes, label, hash[:changeHashSize]), nil
 }
 
-// hashIdentity appends values to the JSON array names, and hashes the result's canonical form. If it
-// has none, it's hashed as [json.Marshal] would encode it. The array is never built, because a row
-// can be large.
+// hashIdentity appends values to the JSON array names, and hashes the result's canonical form. If
+// it has none, it's hashed as [json.Marshal] would encode it. The array is never built, because a
+// row can be large.
 func hashIdentity(names []byte, values ...[]byte) []byte {
 	hash := sha256.New()
 	writeArray := func(start []byte, writeValue func(io.Writer, []byte) bool) bool {

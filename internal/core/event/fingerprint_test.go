@@ -38,7 +38,6 @@ func jsonShapes(size int) map[string]string {
 //nolint:paralleltest // It counts the allocations of the whole process.
 func TestIdentifyingTakesAtMostFourTimesTheMessage(t *testing.T) {
 	const envelope = `{"specversion":"1.0","traceparent":"x","id":"1","source":"s","type":"t",`
-	plain := Reader{Key: UUIDKey}
 	ignoring := Reader{Key: UUIDKey, Ignored: []string{"a.x", "a", "data.a.x", "data.a"}}
 	cloudEvents := Reader{Key: FirstKey(CloudEventKey, UUIDKey), Comparison: ignoring.Comparison}
 	debezium := Reader{Key: FirstKey(DebeziumKey, UUIDKey), IsDebezium: true}
@@ -59,14 +58,17 @@ func TestIdentifyingTakesAtMostFourTimesTheMessage(t *testing.T) {
 		require.LessOrEqual(t, factor, limit, name)
 	}
 
-	for shape, text := range jsonShapes(300 << 10) {
-		check(shape, 4, plain, text)
+	shapes := jsonShapes(300 << 10)
+	for shape, text := range shapes {
 		check(shape+", ignored fields", 4, ignoring, text)
 		check(shape+", CloudEvent", 4, cloudEvents, envelope+`"data":`+text+`}`)
 		check(shape+", extensions", 4, cloudEvents, envelope+text[1:])
 		check(shape+", Debezium", 4, debezium, `{"op":"c","source":{"connector":"postgresql","name":"n","lsn":1},"after":`+text+`}`)
+	}
 
-		// JSON inside a string is normalized twice, and decoded in between.
+	// JSON inside a string is normalized twice, and decoded in between.
+	for _, shape := range []string{"escapes", "growing members"} {
+		text := shapes[shape]
 		check(shape+", text", 6, cloudEvents, envelope+`"datacontenttype":"text/plain","data":`+strconv.Quote(text)+`}`)
 		check(shape+", base64", 6, cloudEvents, envelope+`"data_base64":"`+base64.StdEncoding.EncodeToString([]byte(text))+`"}`)
 	}

@@ -22,8 +22,8 @@ var standardMembers = []string{
 // maxStandardName is the most bytes that a standard member's name can take up in JSON.
 const maxStandardName = len(`""`) + len("datacontenttype")*len(`\u0000`)
 
-// structuredEvent holds the standard members of a JSON object that may be a CloudEvent in structured
-// mode. The values share memory with the object, which can be large.
+// structuredEvent holds the standard members of a JSON object that may be a CloudEvent in
+// structured mode. The values share memory with the object, which can be large.
 type structuredEvent map[string][]byte
 
 // parseStructuredEvent finds the same members, or fails with the same syntax error, as
@@ -134,8 +134,8 @@ func hasValue(raw []byte) bool {
 }
 
 // decodeString decodes a JSON string, and rejects it if it contains invalid characters. On its own,
-// encoding/json would replace them all with U+FFFD, which could give different events the same ID. A
-// missing or null value counts as an empty string. The result may share memory with raw.
+// encoding/json would replace them all with U+FFFD, which could give different events the same ID.
+// A missing or null value counts as an empty string. The result may share memory with raw.
 func decodeString(raw []byte) ([]byte, error) {
 	if !hasValue(raw) {
 		return nil, nil
