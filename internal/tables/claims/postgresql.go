@@ -84,10 +84,12 @@ func (postgreSQL) statements(fill tables.Filler) Statements {
 			where subscriber_id = $1 and event_id = $2 and claimed_at = $7`),
 		produceSize: pgMessagesPerInsert,
 
+		// The subquery returns one row for each key. With a row for each message, the planner may
+		// compare all of an event's messages with each other.
 		deleteProduced: fill(`delete from {schema}idempotency_produced_message p
 			using ` + pgKeyList + `, lateral (
-				select position from {schema}idempotency_produced_message where ` + pgMatchesKey + ` offset 0
-			) m where p.subscriber_id = k ->> 0 and p.event_id = k ->> 1 and p.position = m.position`),
+				select position from {schema}idempotency_produced_message where ` + pgMatchesKey + ` order by position desc limit 1
+			) m where p.subscriber_id = k ->> 0 and p.event_id = k ->> 1 and p.position <= m.position`),
 
 		selfWait: fill(pgSelfWait),
 		rowWaits: fill(pgRowWaits),

@@ -22,8 +22,11 @@ func (t *Table) ProducedArgs(key idempotency.Key, mark string, produced []*messa
 			uuids[i] = msg.UUID
 			metadata[i] = tables.EncodeMetadata(msg)
 
-			// The append turns a nil payload, which would be sent as NULL, into an empty one.
-			payloads[i] = append([]byte{}, msg.Payload...)
+			// A nil payload would be sent as NULL.
+			payloads[i] = msg.Payload
+			if msg.Payload == nil {
+				payloads[i] = []byte{}
+			}
 		}
 
 		offset := len(args) * t.produceSize
