@@ -81,7 +81,7 @@ var operatorJobs = []job{
 	{"cli/dismiss-group", failedEvents, withFailed, cli("dismiss-group mailing {failed-group} --yes"), removes("idempotency_failure")},
 	{"cli/skip", allClaims, withClaims, cli("skip shipping poison --yes"), changesBy("idempotency_claim", 1)},
 	{"cli/not-executed", callRecords, withCalls, cli("not-executed payment.capture {uncertain} --yes"), changesBy("idempotency_call", -1)},
-	{"cli/purge-calls", callRecords, withCalls, cli("purge-calls payment.capture --older-than 90d --yes"), removes("idempotency_call")},
+	{"cli/purge-calls", callRecords, withCalls, cli("purge-calls payment.capture --older-than 90d --yes"), purgesOldCalls},
 	{"cli/forget-final-failures", finalFailures, withFinalFailures, cli("forget refunds --since {hour-ago} --final-failures --yes"), removes("idempotency_claim")},
 	{"cli/correct-outbox", messagesPerTopic, withOutbox, cli("correct-outbox idempotency_outbox --topic lables --to labels --yes"), adds("idempotency_change")},
 	{"cli/set-aside", messagesPerTopic, withOutbox, cli("set-aside idempotency_outbox --topic invoices --yes"), adds("idempotency_outbox_aside")},
@@ -90,6 +90,17 @@ var operatorJobs = []job{
 
 	// This command first watches the paused handler for five seconds.
 	{"cli/forget-since", claimsPerHandler, steps(withClaims, pauseHandler), cli("forget handler-0 --since {month-ago} --yes"), removes("idempotency_claim")},
+}
+
+// purgesOldCalls allows for unfinished events, which can move the cutoff back by a few weeks.
+func purgesOldCalls(t *trial, work func()) {
+	work()
+
+	count := func(condition string) int {
+		return t.db.number(t.B, "select count(*) from idempotency_call where "+condition)
+	}
+	require.Zero(t, count("begun_at < "+t.ago(180*day)))
+	require.Positive(t, count("answer is not null"))
 }
 
 const stuckEvents = "idempotency_parked where state = 'stuck'"
