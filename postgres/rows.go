@@ -134,7 +134,8 @@ func (r *bufferedRows) FieldDescriptions() []pgconn.FieldDescription {
 }
 
 func (r *bufferedRows) RawValues() [][]byte {
-	return r.current
+	// The caller may keep the row, while Next reuses the slice.
+	return slices.Clone(r.current)
 }
 
 func (r *bufferedRows) TypeMap() *pgtype.Map {

@@ -72,6 +72,18 @@ func TestLargeResultMatchesThePools(t *testing.T) {
 	}
 }
 
+func TestRawValuesOutlastTheirRow(t *testing.T) {
+	t.Parallel()
+	b := open(t, pgtest.Config(t, 2))
+
+	require.NoError(t, b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
+		rows, _ := tx.Query(ctx, "values ('a'), ('b')")
+		raw, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) ([][]byte, error) { return row.RawValues(), nil })
+		require.Equal(t, [][][]byte{{[]byte("a")}, {[]byte("b")}}, raw)
+		return err
+	}))
+}
+
 func TestScanFollowsEachRowsDestinations(t *testing.T) {
 	t.Parallel()
 	b := open(t, pgtest.Config(t, 2))

@@ -128,7 +128,8 @@ func (h tidyHandler) Handle(ctx context.Context, record slog.Record) error {
 		fields = append(fields, field{key: attr.Key, value: value})
 	}
 
-	tidied := slog.NewRecord(record.Time, record.Level, fit(record.Message, fields), record.PC)
+	line := fit(record.Message, fields) //nolint:contextcheck // It only measures the fields.
+	tidied := slog.NewRecord(record.Time, record.Level, line, record.PC)
 	for _, f := range fields {
 		tidied.AddAttrs(slog.Any(f.key, f.value))
 	}

@@ -88,7 +88,7 @@ func writeLiteral(out *strings.Builder, arg any) {
 	case BoundSQL:
 		out.WriteString(string(arg))
 	default:
-		out.WriteString(fmt.Sprint(arg))
+		fmt.Fprint(out, arg)
 	}
 }
 

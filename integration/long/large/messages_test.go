@@ -97,13 +97,19 @@ func TestLargeMessages(t *testing.T) { //nolint:paralleltest // It measures.
 			path, part string
 			maxFactor  float64
 		}{
-			{"processed", "payload", 2}, {"processed", "metadata", 2},
+			{"processed", "payload", 2},
+			{"processed", "metadata", 2},
 			{"batch", "payload", 2},
 			{"dead letter", "payload", 2},
-			{"parked", "payload", 9}, {"parked", "metadata", 9}, {"parked", "escapes", 9}, {"parked", "key", 9},
-			{"returned", "payload", 9}, {"returned", "metadata", 9},
+			{"parked", "payload", 9},
+			{"parked", "metadata", 9},
+			{"parked", "escapes", 9},
+			{"parked", "key", 9},
+			{"returned", "payload", 9},
+			{"returned", "metadata", 9},
 			{"request", "metadata", 7},
-			{"response", "metadata", 10}, {"list response", "metadata", 10},
+			{"response", "metadata", 10},
+			{"list response", "metadata", 10},
 		} {
 			t.Run(driver.Name+"/"+tt.path+"/"+tt.part, func(t *testing.T) {
 				s := startService(t, driver, tt.path, paths[tt.path])

@@ -20,13 +20,13 @@ const (
 
 // limitBody returns a copy of r whose body fails after [maxBodyBytes].
 func limitBody(w http.ResponseWriter, r *http.Request) *http.Request {
-	limited := *r
+	limited := r.WithContext(r.Context())
 	if r.Body == nil {
 		// A request that didn't come from a server may have no body.
 		limited.Body = http.NoBody
 	}
 	limited.Body = http.MaxBytesReader(w, limited.Body, maxBodyBytes)
-	return &limited
+	return limited
 }
 
 // readForm parses the body of a request from [limitBody]. PostFormValue would swallow an error and
@@ -38,7 +38,7 @@ func readForm(r *http.Request) error {
 
 	// With this much memory, no part goes to a temporary file.
 	formErr := r.ParseForm()
-	multipartErr := r.ParseMultipartForm(maxBodyBytes)
+	multipartErr := r.ParseMultipartForm(maxBodyBytes) //nolint:gosec // limitBody has limited the body.
 	if errors.Is(multipartErr, http.ErrNotMultipart) {
 		multipartErr = nil
 	}
