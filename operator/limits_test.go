@@ -88,6 +88,34 @@ func TestBodyIsLimited(t *testing.T) {
 	}
 }
 
+func TestFormIsAcceptedBehindOtherMiddleware(t *testing.T) {
+	t.Parallel()
+	for query, before := range map[string]func(*http.Request){
+		"&from=a;b&note=100%": func(*http.Request) {},
+		"&closed": func(r *http.Request) {
+			_ = r.ParseForm()
+			_ = r.Body.Close()
+		},
+	} {
+		store := newStoreWithAFailure(t)
+		page := operator.Handler(store, anybody)
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			before(r)
+			page.ServeHTTP(w, r)
+		}))
+		t.Cleanup(server.Close)
+
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, server.URL+"/?do=dismiss&of=ship&id=1"+query, strings.NewReader("a=1"))
+		require.NoError(t, err)
+		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		response, err := server.Client().Transport.RoundTrip(r)
+		require.NoError(t, err)
+		require.NoError(t, response.Body.Close())
+
+		require.Equal(t, http.StatusSeeOther, response.StatusCode, query)
+	}
+}
+
 func TestQueryStringIsLimited(t *testing.T) {
 	t.Parallel()
 	page := operator.Handler(newStoreWithAFailure(t), anybody)

@@ -103,6 +103,10 @@ func purgeCallsWaitsForUnfinishedEvents(t *testing.T, d dbtest.Driver) {
 		"label was paused": func() {
 			s.Exec(t, "insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at) values ('(paused) label', 'pause', '', "+s.ago(20)+")")
 		},
+		"billing was paused": func() {
+			s.Exec(t, "insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at) values ('(paused) billing', 'pause', '', "+s.ago(20)+")")
+			s.run("resume", "billing", "--yes")
+		},
 		"the call refund/1 began": func() {
 			s.answeredCalls("refund", 20, "1")
 			s.Exec(t, "update idempotency_call set answer = null where name = 'refund'")

@@ -12,8 +12,10 @@ import (
 // maxCountedCalls is the number of calls at which [Queries.CountCalls] stops counting.
 const maxCountedCalls = 1000
 
-// fromForgets selects the audit entries of the CLI's forget command that were made after $1.
-const fromForgets = `from {schema}idempotency_change where {ifSharded shard_key = '0' and }action in ('forget', 'forget-since') and changed_at > $1`
+// fromReplays selects the audit entries of the commands that let old events run, if they were made
+// after $1.
+const fromReplays = `from {schema}idempotency_change where {ifSharded shard_key = '0' and }changed_at > $1
+	and (action in ('forget', 'forget-since') or action = 'resume' and position <> '')`
 
 // CountCalls returns the number of call records. From 1,000 up on a shard, it's an estimate. If a
 // shard is down, it returns the other shards' total along with the error.
@@ -48,12 +50,12 @@ func (q *Queries) readNumber(ctx context.Context, query string) (number int64, e
 	return number, err
 }
 
-// ListForgets returns the subscriber, position and time of each audit entry that says that an
-// operator deleted claims after the given time. Unlike the audit log's own queries, it fails if the
-// role may not read the log.
-func (q *Queries) ListForgets(ctx context.Context, after time.Time) ([]audit.Change, error) {
+// ListReplays returns the subscriber, position and time of each audit entry that says that an
+// operator deleted claims or ended a pause after the given time. Unlike the audit log's own queries,
+// it fails if the role may not read the log.
+func (q *Queries) ListReplays(ctx context.Context, after time.Time) ([]audit.Change, error) {
 	var changes []audit.Change
-	err := q.tables.Read(ctx, q.forgets, []any{q.tables.FormatTime(after)}, tables.EachRow(func(row *sql.Rows) error {
+	err := q.tables.Read(ctx, q.replays, []any{q.tables.FormatTime(after)}, tables.EachRow(func(row *sql.Rows) error {
 		var c audit.Change
 		err := row.Scan(&c.SubscriberID, &c.Position, tables.Timestamp{To: &c.ChangedAt})
 		changes = append(changes, c)

@@ -104,7 +104,7 @@ func mySQLStatements(fill tables.Filler) Statements {
 
 		callEstimate: fill(`select 1 from {schema}idempotency_call`),
 
-		forgets: fill(`select subscriber_id, position, concat(changed_at) ` + fromForgets),
+		replays: fill(`select subscriber_id, position, concat(changed_at) ` + fromReplays),
 
 		lastProcessed: fill(`select concat(claimed_at) from {schema}idempotency_claim force index (idempotency_claim_age)
 			where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),

@@ -127,7 +127,7 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 
 		callEstimate: fill(`select reltuples::bigint from pg_class where oid = to_regclass('{schema}idempotency_call')`),
 
-		forgets: fill(`select subscriber_id, position, to_json(changed_at) ` + fromForgets),
+		replays: fill(`select subscriber_id, position, to_json(changed_at) ` + fromReplays),
 
 		name: `select current_database()::text`,
 

@@ -22,7 +22,7 @@
 //     on SQLite.
 //   - CountCalls reads up to 1,000 calls, or 2,000 on SQLite.
 //
-// Only a purge of calls reads more: all calls of its name, and the audit log for ListForgets.
+// Only a purge of calls reads more: all calls of its name, and the audit log for ListReplays.
 //
 // Run ANALYZE after importing claims, because PostgreSQL and MariaDB may scan a whole table for as
 // long as their statistics say that it's empty.

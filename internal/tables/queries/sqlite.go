@@ -109,7 +109,7 @@ func sqliteStatements(fill tables.Filler) Statements {
 				select 1 from main.idempotency_call where rowid = low + (i * span + i * i * 2654435761 % span) / 1000
 			)) / 1000 from ids, probe`,
 
-		forgets: fill(`select subscriber_id, position, changed_at ` + fromForgets),
+		replays: fill(`select subscriber_id, position, changed_at ` + fromReplays),
 
 		name: `select file from pragma_database_list where name = 'main'`,
 

@@ -94,8 +94,8 @@ type Statements struct {
 	// callEstimate returns the approximate number of calls. On MySQL, it's only explained.
 	callEstimate string
 
-	// forgets returns the rows of [Queries.ListForgets].
-	forgets string
+	// replays returns the rows of [Queries.ListReplays].
+	replays string
 
 	// name returns the database's name. It's empty on MySQL, where the schema is the database.
 	name string

@@ -104,16 +104,8 @@ func (o *OldCalls) findCutoff(ctx context.Context) error {
 		}
 		o.countBackFrom(now, "")
 
-		// Nothing shows when a replay has finished, so the user gets as long as the age for it.
-		forgets, err := db.Queries.ListForgets(ctx, now.Add(-o.age))
-		if err != nil {
+		if err := o.keepForReplays(ctx, db, now); err != nil {
 			return err
-		}
-		for _, f := range forgets {
-			if since, err := time.Parse(time.RFC3339, strings.TrimPrefix(f.Position, "since ")); err == nil {
-				o.countBackFrom(since, "a recent replay of "+f.SubscriberID+" starts")
-			}
-			o.countBackFrom(f.ChangedAt, "an event of "+f.SubscriberID+" was forgotten")
 		}
 	}
 
@@ -133,6 +125,24 @@ func (o *OldCalls) countBackFrom(at time.Time, reason string) {
 	if cutoff := at.Add(-o.age); o.Cutoff.IsZero() || cutoff.Before(o.Cutoff) {
 		o.Cutoff, o.HeldBy = cutoff, display.Line(reason)
 	}
+}
+
+// keepForReplays covers the events that a handler is catching up on after a forget or a resume.
+// Nothing shows when it has finished, so it gets as long as the age for that.
+func (o *OldCalls) keepForReplays(ctx context.Context, db stores.Database, now time.Time) error {
+	replays, err := db.Queries.ListReplays(ctx, now.Add(-o.age))
+	for _, r := range replays {
+		if pausedAt, err := time.Parse(pausedSinceLayout, r.Position); err == nil {
+			o.countBackFrom(pausedAt, r.SubscriberID+" was paused")
+			continue
+		}
+
+		if since, err := time.Parse("since "+time.RFC3339, r.Position); err == nil {
+			o.countBackFrom(since, "a recent replay of "+r.SubscriberID+" starts")
+		}
+		o.countBackFrom(r.ChangedAt, "an event of "+r.SubscriberID+" was forgotten")
+	}
+	return err
 }
 
 func (o *OldCalls) keepForFailures(ctx context.Context, store backend.Reader) error {

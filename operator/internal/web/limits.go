@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 
 	"github.com/watermill-idempotency/idempotency/operator/internal/change"
 )
@@ -36,8 +37,13 @@ func readForm(r *http.Request) error {
 		return &http.MaxBytesError{Limit: maxBodyBytes}
 	}
 
-	// With this much memory, no part goes to a temporary file.
+	// ParseForm leaves the query string alone if Form is set. Somebody else's parameter may be malformed.
+	if r.Form == nil {
+		r.Form = url.Values{}
+	}
 	formErr := r.ParseForm()
+
+	// With this much memory, no part goes to a temporary file.
 	multipartErr := r.ParseMultipartForm(maxBodyBytes) //nolint:gosec // limitBody has limited the body.
 	if errors.Is(multipartErr, http.ErrNotMultipart) {
 		multipartErr = nil
@@ -45,6 +51,10 @@ func readForm(r *http.Request) error {
 
 	// The user's authorise function may have parsed the form first, but the body repeats its error.
 	_, bodyErr := io.Copy(io.Discard, r.Body)
+	if errors.Is(bodyErr, http.ErrBodyReadAfterClose) {
+		// The user's middleware has read the form and closed the body.
+		bodyErr = nil
+	}
 	return errors.Join(formErr, multipartErr, bodyErr)
 }
 

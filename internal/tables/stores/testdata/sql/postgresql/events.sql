@@ -267,8 +267,9 @@ select count(*) from (select 1 from shop.idempotency_call limit 1000) few;
 -- queries.Statements.callEstimate
 select reltuples::bigint from pg_class where oid = to_regclass('shop.idempotency_call');
 
--- queries.Statements.forgets
-select subscriber_id, position, to_json(changed_at) from shop.idempotency_change where action in ('forget', 'forget-since') and changed_at > $1;
+-- queries.Statements.replays
+select subscriber_id, position, to_json(changed_at) from shop.idempotency_change where changed_at > $1
+	and (action in ('forget', 'forget-since') or action = 'resume' and position <> '');
 
 -- queries.Statements.name
 select current_database()::text;

@@ -230,8 +230,9 @@ with recursive probe (i) as (select 0 union all select i + 1 from probe where i 
 	select 1 from main.idempotency_call where rowid = low + (i * span + i * i * 2654435761 % span) / 1000
 	)) / 1000 from ids, probe;
 
--- queries.Statements.forgets
-select subscriber_id, position, changed_at from main.idempotency_change where action in ('forget', 'forget-since') and changed_at > $1;
+-- queries.Statements.replays
+select subscriber_id, position, changed_at from main.idempotency_change where changed_at > $1
+	and (action in ('forget', 'forget-since') or action = 'resume' and position <> '');
 
 -- queries.Statements.name
 select file from pragma_database_list where name = 'main';

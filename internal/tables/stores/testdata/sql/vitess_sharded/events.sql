@@ -272,8 +272,9 @@ select count(*) from (select 1 from `shop`.idempotency_call limit 1000) few;
 -- queries.Statements.callEstimate
 select 1 from `shop`.idempotency_call;
 
--- queries.Statements.forgets
-select subscriber_id, position, concat(changed_at) from `shop`.idempotency_change where shard_key = '0' and action in ('forget', 'forget-since') and changed_at > $1;
+-- queries.Statements.replays
+select subscriber_id, position, concat(changed_at) from `shop`.idempotency_change where shard_key = '0' and changed_at > $1
+	and (action in ('forget', 'forget-since') or action = 'resume' and position <> '');
 
 -- polls.Statements.pauses
 rollback;
