@@ -160,11 +160,9 @@ func testPollsMatchDirectLookups(t *testing.T, d dbtest.Driver) {
 	require.NoError(t, err)
 	require.Equal(t, "ann", shared.Topic)
 
-	// On PostgreSQL, the round's query has left this key out, so it takes a lookup of its own.
+	// The round's query has left this key out, so it takes a lookup of its own.
 	late := idempotency.Key(pause.Key("billing"))
-	db.refusing(func() {
-		require.Equal(t, d.Is("PostgreSQL"), errors.Is(dbtest.ErrorOf(db.Lookup(sameRound, late)), errOutage))
-	})
+	db.refusing(func() { require.ErrorIs(t, dbtest.ErrorOf(db.Lookup(sameRound, late)), errOutage) })
 
 	switch {
 	case d.Is("MySQL"):

@@ -23,9 +23,11 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -166,6 +168,7 @@ func TestLimits(t *testing.T) { //nolint:paralleltest // It measures.
 		{"returned messages", dbtest.PGXPool, "dead letter", returnMany, withCount, 10_000, 1_000_000, "limit"},
 		{"parked", dbtest.PGXPool, "parked", paths["parked"], withPayload, 128*mib - 1024, 512 * mib, "but the limit is 134217728"},
 		{"request", dbtest.PGXPool, "dead letter", paths["request"], withRequest, 450*mib - 1024, 900 * mib, "request can't be saved"},
+		{"response", dbtest.PGXPool, "dead letter", paths["response"], withRequest, 450*mib - 1024, 600 * mib, "the database rejected its"},
 		{"parked on MySQL", dbtest.MySQL, "parked", paths["parked"], withPayload, 8*mib - 4096, 120 * mib, "max_allowed_packet"},
 		{"returned on MySQL", dbtest.MySQL, "dead letter", paths["returned"], withPayload, 8*mib - 4096, 60 * mib, "max_allowed_packet"},
 		{"request on MySQL", dbtest.MySQL, "dead letter", paths["request"], withRequest, 7 * mib, 120 * mib, "request can't be saved"},
@@ -202,6 +205,32 @@ func TestLimits(t *testing.T) { //nolint:paralleltest // It measures.
 			})
 		}
 	}
+}
+
+// TestOutboxLimit forwards a message just below the limit, and has one far above it refused.
+func TestOutboxLimit(t *testing.T) { //nolint:paralleltest // It measures.
+	servers.SkipIfShort(t)
+	db, _ := dbtest.PGX.Empty(t, 4)
+	box, broker := outboxtest.Open(t, db), outboxtest.NewBroker()
+	publish := func(msg *message.Message) error {
+		tx, err := db.BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		msg.SetContext(outbox.InTx(t.Context(), tx))
+		return errors.Join(box.Publish("labels", msg), tx.Commit())
+	}
+
+	above := message.NewMessage("above", make([]byte, 1200*mib))
+	peak := peakHeap(func() { require.ErrorContains(t, publish(above), "at most 600 MiB") })
+	require.Less(t, peak, uint64(mib))
+
+	const size = 600*mib - 1024
+	require.NoError(t, publish(message.NewMessage("below", make([]byte, size))))
+	peak = peakHeap(func() {
+		outboxtest.Forward(t, box, broker)
+		require.Len(t, broker.Next(t).Payload, size)
+	})
+	t.Logf("the heap grew by %d MiB", peak/mib)
+	require.Less(t, peak, uint64(4*size))
 }
 
 // largeMessage returns a message in which one part has the given size.
