@@ -2,9 +2,14 @@ package outbox_test
 
 import (
 	"context"
+	"errors"
+	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -101,6 +106,52 @@ func TestPublishInAnotherDatabase(t *testing.T) {
 		require.Empty(t, s.errorsAtStart(t, newBroker()))
 		require.Len(t, log.With(s.schema), linesOfEarlierTests+1)
 	})
+}
+
+// After enough messages in one database, the outbox expects the next one there too.
+func TestPublishInAnotherDatabaseAfterAStreak(t *testing.T) {
+	t.Parallel()
+	const streak = 100
+	s := setup(t)
+	config := pgtest.Config(t, 2)
+	config.ConnConfig.Database = pgtest.Database(t, "")
+	otherPool := pgtest.Open(t, config)
+	otherDB := openDB(t, otherPool)
+	require.NoError(t, outbox.Migrate(t.Context(), otherDB, outbox.WithSchema(s.schema)))
+
+	var plainInserts atomic.Int64
+	config = pgtest.Config(t, 1)
+	config.ConnConfig.Tracer = &tracer{before: func(_ context.Context, statement string) {
+		if strings.HasPrefix(statement, "insert") && !strings.Contains(statement, "returning") {
+			plainInserts.Add(1)
+		}
+	}}
+	ownPool := pgtest.Open(t, config)
+	publishIn := func(pool *pgxpool.Pool, count int) error {
+		return pgx.BeginFunc(t.Context(), pool, func(tx pgx.Tx) (err error) {
+			ctx := outbox.InTx(t.Context(), tx)
+			for range count {
+				err = errors.Join(err, s.Publish("labels", label(ctx, ""), label(ctx, "")))
+			}
+			return err
+		})
+	}
+
+	require.NoError(t, publishIn(ownPool, streak+10))
+	require.GreaterOrEqual(t, plainInserts.Load(), int64(10))
+	require.Equal(t, 2*(streak+10), s.waiting(t))
+
+	// Nobody has opened the outbox of that database.
+	require.ErrorIs(t, publishIn(otherPool, 1), idempotency.ErrSetup)
+
+	other := s.instance(t, otherDB)
+	require.NoError(t, publishIn(otherPool, 1))
+	require.Equal(t, 2, other.waiting(t))
+
+	plainInserts.Store(0)
+	require.NoError(t, publishIn(ownPool, 10))
+	require.Zero(t, plainInserts.Load(), "the streak starts again")
+	require.Equal(t, 2*(streak+20), s.waiting(t))
 }
 
 func TestFailoverIsNotAnotherDatabase(t *testing.T) {

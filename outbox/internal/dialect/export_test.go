@@ -31,6 +31,12 @@ func RecordStatements(t *testing.T, f *goldentest.File, db *sql.DB) {
 		require.NoError(t, tx.Rollback())
 		s.writeConn.Store(conn)
 	}
+	if p, ok := d.(postgreSQL); ok {
+		tx, err := conn.BeginTx(ctx, nil)
+		require.NoError(t, err)
+		f.Add("insertAt")(p.insertAt(ctx, tx, Location{Server: "1"}, make([][]byte, 2)))
+		require.NoError(t, tx.Rollback())
+	}
 	session := d.(sessionDialect)
 	f.Add("begin")(session.begin(ctx, conn))
 	f.Add("first")(d.FirstOffset(ctx, conn))
