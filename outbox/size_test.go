@@ -31,7 +31,10 @@ func TestForwardingAllocatesInProportionToTheMessage(t *testing.T) {
 	runtime.ReadMemStats(&after)
 
 	require.True(t, bytes.Equal(payload, forwarded.Payload))
-	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(4*size))
+
+	// The driver has two copies of the envelope, so it takes 3.7 times the payload. The race detector
+	// makes growing a slice allocate twice, which adds one. A third envelope would make it at least 5.
+	require.Less(t, float64(after.TotalAlloc-before.TotalAlloc), 4.9*size)
 }
 
 func TestMessageAboveTheLimitFailsOnlyItsEvent(t *testing.T) {
