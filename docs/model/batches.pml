@@ -1,8 +1,35 @@
 /*
- * Events that share a transaction, for the model checker spin. README.md says what is checked, and what is left out.
- * check.sh runs it as it is, and with each of the changes in #ifdef, which must all be refuted.
+ * This file models AddBatchHandler. Two instances each pick a batch from the same three events, so
+ * the batches can overlap. One of the events is bad and fails every transaction it's part of. In
+ * addition, claims can fail, a COMMIT can be rejected or get no response, and instances can crash.
  *
- * There are three events, and both instances may have the same one. A set of events is a byte with a bit for each.
+ * When a batch fails, it's split in half repeatedly until only one event could have caused the
+ * failure. This last "suspect" runs on its own, and the remaining events are then retried together.
+ *
+ * With up to three faults, the batches run verifies that every good event is applied exactly once,
+ * only the bad event is dead-lettered, and batches never deadlock.
+ *
+ * Mutations, each with the rule that it breaks:
+ *
+ *   ONLY_FIRST_CLAIMED        Claim every event in the batch.
+ *   CLAIMS_UNSORTED           Claim events in ID order, or two batches can deadlock.
+ *   DUPLICATE_ACKS_ALL        If a batch contains duplicates, ack only the duplicates and start
+ *                             over with the rest.
+ *   BATCH_UNKNOWN_AS_SUCCESS  Don't assume that a batch committed if its COMMIT got no response.
+ *   ALONE_WITHOUT_CLAIM       Claim an event again before running it on its own, because its batch
+ *                             may have committed.
+ *   BATCH_FAILURE_COUNTS      Dead-letter an event only if it fails on its own.
+ *   PART_WITHOUT_CLAIM        After splitting a failed batch, claim the events in each part again.
+ *   PART_ACKS_ALL             When part of a split batch commits, ack only the events in that part.
+ *   LAST_SUSPECT_IS_BAD       Give the last suspect its own attempt, because the batch may have
+ *                             failed for another reason.
+ *
+ * This model doesn't cover parking, the comparison of a duplicate's content with the original's, or
+ * an instance starting its next batch while the previous one is still committing.
+ *
+ * In the code below, a set of events is a byte with a bit for each.
+ *
+ * README.md explains how to run the model checker, and what none of the models prove.
  */
 
 #ifndef FAULTS

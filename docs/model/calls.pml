@@ -1,9 +1,56 @@
 /*
- * External calls, for the model checker spin. README.md says what is checked, and what is left out. check.sh runs it as it
- * is, and with each of the changes in #ifdef, which must all be refuted.
+ * This file models Call.Once, which calls an external service (the "provider"). Two events request
+ * the same operation, and their handlers run on two consumers that can crash at any moment. Before
+ * making a call, a consumer records its "intent" to make the call in the database.
  *
- * Two events ask for one operation. KEYS: the other service remembers keys, so a call without an answer is repeated.
- * MAIL: it does not, and the call is repeated anyway.
+ * Requests to the provider can be lost or executed late. Responses can be lost too, including the
+ * database's confirmation that it saved the intent. An operator resolves uncertain calls, which may
+ * or may not have been executed. If an event with an uncertain call can't be parked, the consumer
+ * attempts the event again.
+ *
+ * Time advances in three stages: the call's Timeout expires, its Repeat window (the period in which
+ * the call may be repeated) closes, and finally the provider forgets the idempotency key.
+ *
+ * Runs, each with its scenario and the property that it verifies:
+ *
+ *   call-no-keys    The provider doesn't support idempotency keys, so uncertain calls aren't
+ *                   repeated. The call is executed exactly once.
+ *   call-with-keys  The provider remembers idempotency keys for as long as Repeat. The call is
+ *                   executed exactly once.
+ *   call-mail       The provider doesn't support idempotency keys, but uncertain calls are repeated
+ *                   anyway. The call is executed at least once.
+ *
+ * All three runs also verify that no event commits without a saved response, and that both events
+ * end up processed.
+ *
+ * Mutations, each with the rule that it breaks:
+ *
+ *   CALL_WITHOUT_INTENT             Save the intent durably before making the call.
+ *   COMMIT_BEFORE_CALL              Don't commit until the call has a response, even if the handler
+ *                                   swallows the error from Once.
+ *   ANSWER_NOT_SAVED                Save the response durably before rerunning the handler.
+ *   TIMEOUT_AS_FAILURE              Assume that a call with no response may have been executed.
+ *   NOT_FOUND_AS_FAILURE            Assume that a call may have been executed even if a lookup at
+ *                                   the provider doesn't find it.
+ *   NO_DEADLINE                     Never start a call after its deadline, even if the process was
+ *                                   suspended in the meantime.
+ *   SETTLED_UNDER_WAY               Don't let an operator mark a call as not executed while it's in
+ *                                   progress.
+ *   FORGOTTEN_BY_OTHERS             Only the consumer that currently owns a call may mark it as not
+ *                                   executed.
+ *   FORGOTTEN_AFTER_FAILED_PARKING  A consumer may delete its intent only if it's certain that it
+ *                                   didn't make the call.
+ *   REPEAT_FOREVER                  Don't repeat a call once the Repeat window has closed.
+ *   REPEAT_TO_THE_END               Leave enough time for the last attempt to finish within the
+ *                                   Repeat window.
+ *   FORGOTTEN_WITH_REPEATS          Keep the call's record if any earlier attempt may have been
+ *                                   executed.
+ *   KEY_OF_THE_DELIVERY             Derive the idempotency key from the operation, so that it's the
+ *                                   same for every delivery.
+ *
+ * KEYS selects the scenario of call-with-keys, and MAIL that of call-mail.
+ *
+ * README.md explains how to run the model checker, and what none of the models prove.
  */
 
 #ifndef FAULTS

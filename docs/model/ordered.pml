@@ -1,10 +1,48 @@
 /*
- * The order of AddOrderedBatchHandler, for the model checker spin. README.md says what is checked, and what is left out.
- * check.sh runs it as it is, and with each of the changes in #ifdef, which must all be refuted.
+ * This file models AddOrderedBatchHandler. Two instances each receive the same four messages, all
+ * with one ordering key, and the third message reuses the first one's event ID. A batch can claim
+ * its events while the previous batch is committing. Batches can fail, a COMMIT can be rejected or
+ * get no response, and instances can crash.
  *
- * Four messages have one ordering key, and the third has the event ID of the first. Both instances have all of them, as after a rebalance.
- * A set of messages is a byte with a bit for each. An event has the bit of its first message.
- * An instance may try any run of its messages at any time, so the model covers each way to gather or split a batch.
+ * An event is "settled" once it has been committed, parked or dead-lettered. A duplicate has
+ * nothing to commit, so it counts as settled once all the events before it are. With up to three
+ * faults, Spin verifies that events are settled in order and that none is lost or applied twice.
+ *
+ * In the ordered run, the second message may fail on every attempt, and the third may have content
+ * that conflicts with the first. In either case, the message is dead-lettered. In the
+ * ordered-parked run, any event can be parked, and Spin verifies that later events aren't applied
+ * until the parked one has been retried.
+ *
+ * Mutations, each with the rule that it breaks:
+ *
+ *   PARTS_IN_ANY_ORDER       Start a batch, or part of one, only when the preceding event is
+ *                            settled or committing.
+ *   GAP_IN_BATCH             When removing an event from a batch, also remove later events with the
+ *                            same ordering key.
+ *   SETTLED_AFTER_CLAIM      Claim an event only when the preceding event is settled or committing,
+ *                            because the check for parked events runs as part of the claim.
+ *   NO_WAIT_FOR_COMMIT       If a batch claims its events during the previous batch's COMMIT, wait
+ *                            for the result of that COMMIT.
+ *   UNANSWERED_LETS_NEXT_GO  Roll back a waiting batch if the previous batch's COMMIT gets no
+ *                            response.
+ *   ANY_SETTLEMENT_WILL_DO   Continue a waiting batch only if the COMMIT it waited for succeeded,
+ *                            because the earlier events may otherwise have been parked.
+ *   DUPLICATE_SETTLES_EARLY  Don't move past a duplicate until the events before it are settled.
+ *   COPY_SETTLES_EARLY       If a batch contains two copies of an event, settle the later copy only
+ *                            when the batch commits.
+ *   CONFLICT_RIDES_ALONG     Hold back the events behind a conflicting message until that message
+ *                            is acked.
+ *   ALONE_OUT_OF_TURN        Don't fail an event until the preceding one is settled.
+ *   NACK_SETTLES             Keep holding back later events after an event is nacked.
+ *
+ * This model doesn't cover multiple ordering keys, or how a subscriber reads ahead and redelivers.
+ * It also doesn't prove that every execution terminates.
+ *
+ * An instance may try any run of its messages at any time, so the model covers each way to gather
+ * or split a batch. In the code below, a set of messages is a byte with a bit for each, and an
+ * event has the bit of its first message.
+ *
+ * README.md explains how to run the model checker, and what none of the models prove.
  */
 
 #ifndef FAULTS

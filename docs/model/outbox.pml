@@ -1,9 +1,40 @@
 /*
- * How a forwarder reads the outbox while transactions commit out of offset order, for the model checker spin. README.md says what
- * is checked, and what is left out. check.sh runs it as it is, and with each of the changes in #ifdef, which must all be refuted.
+ * This file models how a forwarder reads the outbox. Three transactions each store one or two
+ * messages, and then commit or roll back. A message gets its "offset" (its position in the table)
+ * when it's stored, so a commit can add messages at offsets that the forwarder has already passed,
+ * even between two of its statements.
  *
- * Without KEYED, it is the default forwarder with PostgreSQL's bookmark. With KEYED, it is the scan of WithKey, for one ordering key.
- * A d_step sees one snapshot, as an SQL statement does. A set of offsets or transactions is a bit mask.
+ * Spin verifies the documented order: a message goes out after the earlier ones of its transaction,
+ * and after all that had been committed when it was stored.
+ *
+ * The outbox run models the default forwarder on PostgreSQL, which skips deleted rows with a
+ * "bookmark": the lowest offset in the table, and the snapshot in which it was the lowest. The run
+ * also verifies that the bookmark never hides a message.
+ *
+ * The outbox-keyed-2 and outbox-keyed-3 runs model WithKey with one ordering key. The forwarder
+ * scans the table in pages of two or three messages, and queues the new ones. At any point, it may
+ * run out of memory for new messages, or have room to load only one.
+ *
+ * Mutations, each with the rule that it breaks:
+ *
+ *   FLOOR_WITHOUT_SNAPSHOT  Look below the bookmark's offset for transactions that were unfinished
+ *                           in its snapshot.
+ *   READ_FROM_FIRST         Apply the bookmark in the statement that reads a batch, rather than
+ *                           reading a range that an earlier statement found.
+ *   NO_SKIP                 Beyond a scan's first page, skip a new message until the scan has
+ *                           started over and seen it again.
+ *   ADDS_BEHIND_SKIPPED     After skipping a message, queue no others until the scan starts over.
+ *   NO_REWIND               If only some of a page's new messages can be loaded, list the rest
+ *                           again.
+ *
+ * This model has one forwarder, and never reuses an offset. It doesn't cover leases, crashes,
+ * database failover, delayed messages or discards, and it doesn't prove that every message is
+ * eventually forwarded.
+ *
+ * KEYED selects the scan of WithKey. A d_step sees one snapshot, as an SQL statement does, and a
+ * set of offsets or transactions is a bit mask.
+ *
+ * README.md explains how to run the model checker, and what none of the models prove.
  */
 
 #define WRITERS	3

@@ -1,10 +1,59 @@
 /*
- * Package parking, for the model checker spin. README.md says what is checked, and what is left out.
- * check.sh runs it as it is, and with each of the changes in #ifdef, which must all be refuted.
+ * This file models the parking package, with two instances and three events that share an ordering
+ * key. Both instances can consume the partition at the same time, as they might after a rebalance.
+ * They can also retry the same parked event at the same time, as they might after a "lease" (one
+ * instance's temporary right to retry the event) expires.
  *
- * Three events have one key. Each of two instances has a consumer, which reads from the broker, and a worker, which reads from the table.
- * Both consumers may have the partition at once, as after a rebalance. Both workers may have a row at once, as after its lease has expired.
- * The consumer and the worker of an instance share a capacity of one attempt. A worker may take a row before it is due, as after a start.
+ * An instance can retry a parked event at any moment, as it might after a restart. Each instance
+ * works on only one event at a time, so retries and new messages have to take turns.
+ *
+ * During a run, handlers can fail, a retry can fail to publish its messages, instances can crash,
+ * the broker can redeliver, and an operator can discard events.
+ *
+ * With up to three faults, the parking run verifies that every event is either discarded or applied
+ * exactly once and in order, and that nothing is left parked. The parking-full run verifies the
+ * same properties when there's only room to park two events.
+ *
+ * Mutations, each with the rule that it breaks:
+ *
+ *   NO_GATE                 Park an event if another event with the same ordering key is already
+ *                           parked.
+ *   GATE_BEFORE_CLAIM       Check for parked events after inserting the claim, because an event may
+ *                           get parked while the insert is blocked.
+ *   ACK_BEFORE_PARKING      Ack only after the parked event's row has committed.
+ *   ROW_NOT_DURABLE         Make sure a parked event survives a database crash.
+ *   PARKED_WITHOUT_WAITING  Before parking an event, wait for any other delivery of it to finish.
+ *   PARKED_DESPITE_CLAIM    Don't park an event that another delivery has processed.
+ *   COPY_GOES_LAST          Keep a parked event's place in line when it's redelivered.
+ *   WRITERS_AT_ONCE         Serialize writes to parked events, or an event can end up waiting
+ *                           behind a row that was just deleted.
+ *   ANY_ROW_IS_NEXT         Retry only the first parked event for each ordering key.
+ *   LEASE_AS_CLAIM          Claim the event on every retry, because the retry's lease can expire.
+ *   DELETED_BEFORE_COMMIT   Delete a parked event only after it has been processed.
+ *   ROW_ID_REUSED           Never reuse a row ID, or a slow instance could delete the wrong row.
+ *   DISCARD_WITHOUT_CLAIM   Insert a claim when an event is discarded.
+ *   DELETED_BEFORE_PUBLISH  Keep an event parked until the messages returned by its retry have been
+ *                           published.
+ *   TURN_KEPT_WHILE_FULL    When parking is full, a message that's waiting to be parked mustn't
+ *                           block retries of parked events, since those retries free up space.
+ *
+ * This model doesn't cover the retry schedule, or events that the middleware rejects without
+ * running the handler.
+ *
+ * The model also assumes that the check for parked events sees every commit, which isn't always
+ * true on PostgreSQL at Repeatable Read and above. Suppose two instances receive the same event,
+ * and the first parks it just after the second has taken its transaction snapshot. The second
+ * instance may not see the parked copy, and goes on to process the event. Later events with the
+ * same ordering key then have to wait until the leftover copy is retried.
+ *
+ * Payload corrections aren't modeled. In a real service, an operator might correct a parked event
+ * just after a retry has read the old payload. To catch this, the retry checks the parked row again
+ * once it has claimed the event, and starts over if the payload has changed.
+ *
+ * In the code below, each instance has a consumer, which reads from the broker, and a worker, which
+ * reads from the table.
+ *
+ * README.md explains how to run the model checker, and what none of the models prove.
  */
 
 #define EVENTS 3

@@ -1,9 +1,100 @@
 /*
- * The protocol of the middleware, for the model checker spin. README.md says what is checked, and what is left out.
- * check.sh runs it as it is, and with each of the changes in #ifdef, which must all be refuted.
+ * This file models two consumers reading from one broker. Each consumer takes these steps, and
+ * anything else in the model can happen in between:
  *
- * SCENARIO 1: one event in three messages: the event, a duplicate by its producer, other content under the same ID.
- * SCENARIO 2: two events in a message each.
+ *   1. The consumer claims the event by inserting a row with a unique key. If another transaction
+ *      has an uncommitted claim on the same event, the insert waits.
+ *   2. The handler makes a write (the event's "effect") and returns a message, which is stored in
+ *      the same transaction.
+ *   3. The consumer sends COMMIT, and the response arrives some time later.
+ *   4. The router publishes the returned message and acks the event.
+ *
+ * If the database or publisher fails, the consumer either holds the incoming message (leaves it
+ * unacked) and retries, or hands it back to the broker. If the handler fails, the event is retried
+ * or sent to the dead-letter queue. When a duplicate arrives, the consumer publishes any message
+ * that's still stored for that event.
+ *
+ * Meanwhile, any of the following can happen:
+ *
+ *   - A consumer crashes, and the database ends its transaction some time later.
+ *   - The broker delivers a message to both consumers at once, redelivers it after the ack, or
+ *     stops redelivering an event that has been processed.
+ *   - Stored messages are deleted after the ack, and old claims are purged.
+ *   - A background job publishes "leftover" messages (returned messages that are still stored) and
+ *     then deletes them. The job can crash between those two steps.
+ *
+ * Spin checks three configurations. A "fault" is a crash, an error, a lost request or a lost
+ * response.
+ *
+ *   one-event   An event, a duplicate, and a message with the same ID but different content.
+ *               Faults: 2. Redeliveries after the ack: 1.
+ *   two-events  Two different events. Faults: 2. Redeliveries after the ack: 0.
+ *   cycles      The same as one-event. Faults: 1. Redeliveries after the ack: 0.
+ *
+ * Verified properties, and when each is checked:
+ *
+ *   - An event is applied at most once, even after its claim has been purged (at every commit).
+ *   - A claim and its effect always commit together (at every commit).
+ *   - An event is acked only after it has been applied and its returned message has been published
+ *     (at every ack).
+ *   - A message is never acked as a duplicate if its content differs from the original (at every
+ *     ack).
+ *   - A healthy message is never dead-lettered (whenever a message is dead-lettered).
+ *   - Nothing is published from an attempt that rolled back (at every publish).
+ *   - A returned message keeps its UUID (at every publish).
+ *   - A redelivery after the ack doesn't publish anything (at every publish).
+ *   - No event is lost, and every applied event has its message published (in the final state).
+ *   - Every execution terminates (in the cycles run).
+ *
+ * Each mutation breaks one rule of the protocol, and Spin needs no more than one fault to expose
+ * it.
+ *
+ * Mutations, each with the rule that it breaks:
+ *
+ *   PUBLISH_BEFORE_COMMIT    Publish only after the commit.
+ *   ACK_BEFORE_COMMIT        Ack only after the commit (unlike InstantAck).
+ *   ACK_ON_ERROR             Don't ack a failed attempt.
+ *   COMMIT_ON_ERROR          Roll back if the handler fails.
+ *   CHECK_THEN_INSERT        Rely on a unique key for the claim, rather than checking for a row and
+ *                            then inserting one.
+ *   CLAIM_APART              Insert the claim in the same transaction as the handler's writes.
+ *   IN_FLIGHT_AS_DUPLICATE   Don't treat a message as a duplicate while another consumer's claim on
+ *                            the event is still uncommitted.
+ *   ERROR_AS_DUPLICATE       Don't mistake a database error during the claim for a duplicate.
+ *   NO_FINGERPRINT           Compare a duplicate's content with the original's.
+ *   UNKNOWN_AS_SUCCESS       Don't assume that a COMMIT with no response succeeded.
+ *   ROLLBACK_AS_SUCCESS      Check whether the database responded to COMMIT by rolling back.
+ *   OUTAGE_AS_ERROR          Don't report a database outage as a handler error, which would
+ *                            dead-letter a healthy message.
+ *   NO_HOLD                  Hold the message during an outage, because some brokers drop a message
+ *                            after 20 deliveries.
+ *   NOTHING_STORED           Store the messages that a handler returns.
+ *   STORED_APART             Store returned messages in the same transaction as the claim.
+ *   NEW_UUID                 Keep a stored message's UUID when republishing it.
+ *   NO_LEFTOVERS             Publish leftover stored messages even if the broker never redelivers
+ *                            their event.
+ *   LEFTOVERS_WHILE_BUSY     Publish leftover messages even when the consumers are idle.
+ *   LEFTOVERS_REMOVED_EARLY  Delete a leftover message only after it has been published
+ *                            successfully.
+ *   REMOVED_BEFORE_PUBLISH   Keep stored messages until they're published and the event is acked.
+ *   REMOVED_ON_NACK          Keep stored messages after a nack.
+ *   NOT_REMOVED              Delete stored messages after the ack.
+ *   NO_ACKED_CHECK           Remember that an event was acked until its stored messages have been
+ *                            deleted.
+ *   PURGED_EARLY             Keep claims for at least the replay horizon (the age of the oldest
+ *                            event a consumer accepts).
+ *   PURGED_UNACKED           Don't purge a claim while its event still has stored messages.
+ *   NO_HORIZON               Reject unclaimed events that are older than the replay horizon.
+ *   HORIZON_BEFORE_CLAIM     Check an event's age after claiming it, because the claim may block
+ *                            for a long time.
+ *
+ * Other middleware isn't modeled, so a failed publish never leads to an ack. In a real service,
+ * dead-letter middleware can ack an event after publishing has failed. The unpublished messages
+ * then stay in the database.
+ *
+ * SCENARIO selects the messages: 1 for those of one-event, and 2 for those of two-events.
+ *
+ * README.md explains how to run the model checker, and what none of the models prove.
  */
 
 #if defined(NO_LEFTOVERS) || defined(LEFTOVERS_WHILE_BUSY)

@@ -1,8 +1,27 @@
 /*
- * A synchronous standby and a failover, for the model checker spin. README.md says what is checked, and what is left out.
- * check.sh runs it as it is, and with each of the changes in #ifdef, which must all be refuted.
+ * This file models a COMMIT that waits for a synchronous standby. If the wait is interrupted, the
+ * claim becomes visible on the primary even though it may not have reached the standby. A failover
+ * at that point loses both the claim and the handler's writes.
  *
- * There are two events in a message each. Both consumers may have the same message.
+ * The standby run injects up to four faults, interrupting waits and promoting the standby. It
+ * verifies that no acked event is lost and that both of the model's events end up processed.
+ *
+ * Mutations, each with the rule that it breaks:
+ *
+ *   DUPLICATE_BEFORE_STANDBY  Ack a duplicate only once its claim has reached the standby.
+ *   CANCELLED_AS_SUCCESS      If the wait for the standby is canceled, wait again, even though
+ *                             PostgreSQL reports success.
+ *   WAIT_ELSEWHERE            Wait for replication on the server where the claim was found, not on
+ *                             a server that has since taken over as primary.
+ *
+ * In the model, a consumer knows when its wait for the standby was canceled, and keeps retrying
+ * until a wait succeeds. The library can't know for sure, because PostgreSQL reports the
+ * cancellation only as a warning, which drivers don't return. Instead, the library assumes that any
+ * wait of 200 ms or more may have been canceled, and retries up to four times.
+ *
+ * Each event is in a message of its own, and both consumers may have the same message.
+ *
+ * README.md explains how to run the model checker, and what none of the models prove.
  */
 
 #ifndef FAULTS
