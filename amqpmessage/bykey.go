@@ -58,9 +58,11 @@ type Subscriber struct {
 // queue's delivery limit never stops the retries. Use package parking or a PoisonQueue, or a
 // failing message can eventually block the whole queue.
 //
-// See the [subscriber reference] for ignored settings, prefetching, crashes and decoding errors.
+// With Consume.NoRequeueOnNack, a failed message goes to the queue's dead-letter exchange instead,
+// and RabbitMQ deletes it if there is none. Healthy messages that the middleware nacks during an
+// outage are still retried.
 //
-// [subscriber reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/subscribers.md#rabbitmq
+// Consume.Qos, Consume.NoWait, Connection.Reconnect and Connection.AmqpConfig.Recovery are ignored.
 func ParallelByKey(
 	config amqp.Config,
 	n int,

@@ -12,6 +12,14 @@ import (
 
 // ErrMalformed marks a message that can never be decoded. Return an error wrapping it from your
 // marshaler so that [ParallelByKey] gives up immediately instead of making later messages wait.
+//
+// The subscriber also gives up immediately on an error from amqp.DefaultMarshaler, and on a panic
+// in the marshaler or the ordering key function.
+//
+// Other errors are retried for one minute, or for 15 minutes if they suggest that a service such as
+// a schema registry is down. That's the case if the error is a net.Error, if the marshaler fails on
+// a message that it decoded earlier, or if it has failed on two or more messages and decoded none
+// since startup.
 var ErrMalformed = errors.New("malformed message")
 
 // dispatch decodes a delivery and queues it for the handler, without waiting for the result. A

@@ -45,7 +45,7 @@ func (c *consumer) interruptionCause() error {
 		"check whether the queue was deleted or the consumer timeout expired; " +
 		"if it was a timeout, raise it with a consumer-timeout policy, or in Consume.Arguments " +
 		"if the queue has x-consumer-timeout, since timeouts can let a standby consumer process messages out of order " +
-		"(see docs/reference/subscribers.md#consumer-timeout)")
+		"(see docs/guides/rabbitmq.md#consumer-timeout)")
 }
 
 // shouldRequeueByNack reports whether nacking the messages is better than just closing the channel.
@@ -55,7 +55,9 @@ func (c *consumer) shouldRequeueByNack(reason stopReason) bool {
 	}
 
 	// The consumer has to unregister before it nacks. If it's still the single active consumer, a
-	// standby would then get later messages before the unsettled ones are back.
+	// standby would then get later messages before the unsettled ones are back. After a consumer
+	// timeout, that can't be prevented: RabbitMQ 4.3 takes back only the oldest messages, and the
+	// standby may be processing newer ones by the time this consumer has requeued the rest.
 	if reason == stopShutdown && hasSingleActiveConsumer(c.sub.config) {
 		return false
 	}

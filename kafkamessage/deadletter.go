@@ -26,11 +26,17 @@ const (
 // With another marshaler, a replayed event may be unreadable or land on a different partition.
 // Don't use it for anything else, because it ignores the message's payload.
 //
-// A dead letter is larger than the original event because it has extra [headers] for the message's
-// metadata and origin, so give the dead-letter topic a higher max.message.bytes. If your events are
-// compressed, also set Producer.Compression and a high Producer.MaxMessageBytes on the publisher.
+// The dead letter gets extra headers for the message's metadata, and for the original record's
+// position and percent-encoded key: kafka_topic, kafka_partition, kafka_offset and kafka_key. That
+// makes it larger than the original event, so give the dead-letter topic a higher
+// max.message.bytes. If your events are compressed, also set Producer.Compression and a high
+// Producer.MaxMessageBytes on the publisher.
 //
-// [headers]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/subscribers.md#dead-letter-headers
+// If the event couldn't be decoded, the header idempotency_unreadable holds the error, and any
+// other marshaler stores the original headers with the prefix "kafka_unreadable.". When you replay
+// the event, Parallel restores the headers and tries decoding again. With another subscriber, the
+// middleware removes idempotency_unreadable, as long as the dead letter still has the PoisonQueue's
+// metadata.
 type DeadLetterMarshaler struct{}
 
 // Marshal implements kafka.Marshaler. If the message's context didn't come from [Parallel], it

@@ -17,6 +17,14 @@ import (
 // ErrMalformed marks an event that can never be decoded. Return an error wrapping it from your
 // Unmarshaler to stop [Parallel] from retrying. The event can then be parked or dead-lettered right
 // away instead of delaying later events.
+//
+// Other errors are retried for one minute, or for 15 minutes if they suggest that a service such as
+// a schema registry is down. That's the case if the error is a net.Error, if the Unmarshaler fails
+// on a record that it decoded earlier, or if it has failed on two or more records and decoded none
+// since startup.
+//
+// An Unmarshaler that returns no message isn't retried. Neither is one that panics or fails on a
+// tombstone, unless the error is a net.Error or an earlier record fails too.
 var ErrMalformed = errors.New("malformed event")
 
 var errPanic = errors.New("the Unmarshaler panicked")

@@ -13,7 +13,8 @@ import (
 //
 // The next batch may claim its events while that COMMIT waits for the disk. If the two share an
 // ordering key, the later round depends on the commit, and doesn't call the handler until the
-// commit has succeeded.
+// commit has succeeded. This overlap needs Read Committed, and lets the number of events in flight
+// reach about three times the subscriber's concurrency limit.
 type commit struct {
 	// acceptsDependents allows other rounds to depend on the commit. It's set just before COMMIT,
 	// and cleared by a round that sees the commit fail or take too long.
