@@ -85,6 +85,9 @@ func newNATSSubscriber(js client.JetStreamManager, url, subject, consumer string
 
 // natsUnmarshaler accepts events from any producer. It never fails, because an event that can't be
 // unmarshaled wouldn't reach the PoisonQueue.
+//
+// If your producers use GobMarshaler or JSONMarshaler, try that marshaler first, and fall back to
+// this logic instead of returning its error.
 type natsUnmarshaler struct{}
 
 func (natsUnmarshaler) Unmarshal(event *client.Msg) (*message.Message, error) {

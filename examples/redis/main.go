@@ -42,6 +42,7 @@ func newRedisSubscriber(url, topic, group string, logger watermill.LoggerAdapter
 	if err != nil {
 		return nil, err
 	}
+	// Give every publisher and subscriber its own client, because closing either closes the client.
 	conn := redis.NewClient(options)
 	return redisstream.NewSubscriber(redisstream.SubscriberConfig{
 		Client:                        conn,
