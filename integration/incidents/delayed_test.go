@@ -41,13 +41,13 @@ func delayedMessagesAreRemoved(d *drill) {
 	schedule(labelCreatedID("b"), "", "wrong b")
 
 	d.createSchema()
-	d.succeed(d.block(recoverStep(7), "undo-downstream.sql"))
-	remove := d.block(recoverStep(7), "undo-delayed.sql")
+	d.succeed(d.block("undo-downstream.sql"))
+	remove := d.block("undo-delayed.sql")
 	d.requireVariables(remove)
 	for range 2 {
 		require.Regexp(d.t, `removed\s+-+\s+2\n`, d.succeed(remove))
 	}
-	d.succeed(d.block(recoverStep(7), `-c "delete`))
+	d.succeed(d.block(deleteTemporary))
 
 	d.undo()
 	d.deliver(labels, rightLabel, "a", "b")

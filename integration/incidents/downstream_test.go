@@ -30,7 +30,7 @@ func severalDownstreamHandlers(d *drill) {
 	d.deliver(printLabels, wrongParcel, a)
 	d.createSchema()
 
-	undo, admit := d.block(recoverStep(7), "undo-downstream.sql"), d.block(recoverStep(7), `-c "delete`)
+	undo, admit := d.block("undo-downstream.sql"), d.block(deleteTemporary)
 	d.export("DOWNSTREAM="+history, "DOWNSTREAM_TABLES=none",
 		"DOWNSTREAM_UNDO_SQL="+d.writeFile("reset.sql", "update tally set n = n - (select count(*) from chosen);"))
 	for range 2 {
@@ -40,7 +40,7 @@ func severalDownstreamHandlers(d *drill) {
 	d.succeed(admit)
 
 	// The step's variables must replace all of the previous handler's, or its counter would be reset again.
-	variables := d.block(recoverStep(7), "export")
+	variables := d.block("export DOWNSTREAM_TABLES=")
 	d.succeed(variables + undo)
 	d.deliver(printLabels, wrongParcel, b)
 	d.succeed(variables + admit)
@@ -56,7 +56,7 @@ func severalDownstreamHandlers(d *drill) {
 
 	// Message b is tracked because the counting handler had processed it, so its first parcel looks like an extra row.
 	d.requireStop("parcel | 1 | 2 | 1")
-	d.succeed(strings.Replace(d.block(scriptsGuide, "accept-differences.sql"), "table=label", "table=parcel", 1))
+	d.succeed(strings.Replace(d.usage("accept-differences.sql"), "table=label", "table=parcel", 1))
 	d.finish([]string{labels}, "a", "b")
 }
 
@@ -68,14 +68,14 @@ func downstreamHasItsOwnDatabase(d *drill) {
 	d.deliver(labels, wrongLabel, "a", "b")
 	downstream.deliver(printLabels, wrongParcel, a)
 
-	list, undo, _ := strings.Cut(d.block(recoverStep(7), "undo-downstream.sql"), "&&")
+	list, undo, _ := strings.Cut(d.block("undo-downstream.sql"), "&&")
 	d.createSchema()
 	d.succeed(list)
 	downstream.createSchema()
 	downstream.succeed(undo)
 	downstream.deliver(printLabels, wrongParcel, b)
-	downstream.runBlock(recoverStep(7), `-c "delete`)
-	downstream.succeed(find(d.t, "`(psql .*needs_undo.*)`", d.page(recoverStep(7))))
+	downstream.runBlock(deleteTemporary)
+	downstream.succeed(d.usage("needs_undo = false"))
 
 	d.undo()
 	d.deliver(labels, rightLabel, "a", "b")

@@ -18,8 +18,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
-const restoreGuide = "restore.md"
-
 // failover is a fleet whose asynchronous standby was promoted after it had fallen behind.
 type failover struct {
 	*fleet
@@ -39,7 +37,7 @@ func oldPrimaryIsReadable(f *fleet) {
 	o.replay()
 
 	// Until its correction has been rebuilt, the check holds back the downstream handler.
-	out, err := o.shell(o.block(restoreGuide+"#6", "restore-check.sql"), "")
+	out, err := o.shell(o.block("restore-check.sql"), "")
 	require.Error(f.t, err)
 	require.Contains(f.t, out, labels+"|1\n")
 	require.Equal(f.t, []string{numericZip.ID}, o.listed("unfinished.csv"))
@@ -65,8 +63,8 @@ func oldPrimaryIsGone(f *fleet) {
 	}
 	require.NoError(f.t, os.Mkdir(filepath.Join(o.dir, "saved"), 0o700))
 	o.writeFile("saved/calls.csv", calls.String())
-	o.step(restoreGuide, "restore-calls.sql")
-	o.step(restoreGuide, "idempotency skip", "EVENT_ID="+o.discarded.ID)
+	o.step("restore-calls.sql")
+	o.step(skipEvent, "EVENT_ID="+o.discarded.ID)
 
 	o.replay()
 	o.correctAndResume()
@@ -85,7 +83,7 @@ func serviceOutrunsAFailover(f *fleet) {
 	o.stopAll()
 	o.save()
 	o.importSaved()
-	_, err := o.shell(o.block(restoreGuide+"#7", "restore-check.sql"), "")
+	_, err := o.shell(o.block("restore-check.sql"), "")
 	require.Error(f.t, err)
 	o.deploy(good)
 	for _, e := range []event{packed, o.waiting[0]} {
@@ -140,7 +138,7 @@ func failOver(f *fleet) *failover {
 	o.exec("delete from payment")
 	must(o.pool.Exec(f.t.Context(), "insert into payment (event_id) select unnest($1::text[])", payments))
 
-	out := o.runBlock(restoreGuide, "pg_last_xact_replay_timestamp")
+	out := o.runBlock("pg_last_xact_replay_timestamp")
 	o.lastCommit = must(time.Parse("2006-01-02 15:04:05.999999-07\n", out))
 	log := must(os.ReadFile(filepath.Join(o.promoted.Dir, "log")))
 	require.Contains(f.t, string(log), "last completed transaction was at log time")
@@ -169,7 +167,7 @@ func (o *failover) payments() []string {
 // string still names that server first.
 func (o *failover) save() {
 	// The block is split, because only the server's owner may run pg_ctl.
-	signal, start, _ := strings.Cut(o.block(restoreGuide, "standby.signal"), " && ")
+	signal, start, _ := strings.Cut(o.block("standby.signal"), " && ")
 	out, err := o.shell(signal+`; chmod a+rw "$PGDATA/standby.signal"`, "", "PGDATA="+filepath.Join(o.old.Dir, "data"))
 	require.NoError(o.t, err, out)
 	options := fmt.Sprintf("%s -h %s -p %d", find(o.t, `^pg_ctl start -l \S+ -o '(.*)'`, start), o.old.Host, o.old.Port)
@@ -178,23 +176,23 @@ func (o *failover) save() {
 	out, err = o.shell(`psql "$DATABASE_URL" -c 'begin read write'`, "", "DATABASE_URL="+o.old.URL())
 	require.Error(o.t, err, out)
 	saveFrom := asInGuides(o.lastCommit.Add(-24 * time.Hour))
-	o.step(restoreGuide, "restore-save.sql", "DATABASE_URL="+o.old.URL(), "SAVE_FROM="+saveFrom)
+	o.step("restore-save.sql", "DATABASE_URL="+o.old.URL(), "SAVE_FROM="+saveFrom)
 }
 
 func (o *failover) importSaved() {
-	o.step(restoreGuide, "restore-calls.sql")
-	o.step(restoreGuide, "restore-discards.sql")
-	o.step(restoreGuide, "retry-all")
+	o.step("restore-calls.sql")
+	o.step("restore-discards.sql")
+	o.step(retryHandler)
 }
 
 func (o *failover) rewindTo() string { return asInGuides(o.lastCommit.Add(-time.Hour)) }
 
-// replay follows steps 5 and 6 until the upstream handler has caught up.
+// replay rewinds the broker, and waits until the upstream handler has caught up.
 func (o *failover) replay() {
 	for _, topic := range []string{"-orders", "-labels"} {
-		o.rewind(restoreGuide, o.name+topic, o.name+topic, o.rewindTo())
+		o.rewind(o.name+topic, o.name+topic, o.rewindTo())
 	}
-	o.step(restoreGuide, "pause")
+	o.step(pausePrinter)
 	o.deploy(good)
 	o.awaitNoLag("-orders")
 	o.awaitParked(numericZip.ID)
@@ -203,7 +201,7 @@ func (o *failover) replay() {
 func (o *failover) correctAndResume() {
 	o.correct(numericZip)
 	o.awaitOnlyWaiting()
-	o.step(restoreGuide, "resume")
+	o.step(resumePrinter)
 	o.awaitOnlyWaiting()
 	o.awaitPrinter()
 }
@@ -214,7 +212,7 @@ func (o *failover) awaitOnlyWaiting() {
 }
 
 func (o *failover) requireNoneMissing() {
-	require.Equal(o.t, o.shownOutput(restoreGuide+"#7")+"\n", o.runBlock(restoreGuide+"#7", "restore-check.sql"))
+	require.Equal(o.t, "0\nNot missing, but parked as in the old database: 2\n", o.runBlock("restore-check.sql"))
 }
 
 // discardWaiting clears the events that the control run doesn't have.

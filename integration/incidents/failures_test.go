@@ -188,7 +188,7 @@ func (s *shop) sentMalformed() []event {
 
 func tolerateMalformed(s *shop) {
 	s.restart(syscall.SIGTERM, tolerant)
-	s.runBlock("correct.md", "retry-all")
+	s.runBlock("idempotency retry-all " + labels + "\n")
 
 	requireRepaired(s, s.sentMalformed(), nil)
 }
@@ -196,7 +196,7 @@ func tolerateMalformed(s *shop) {
 func correctMalformed(s *shop) {
 	malformed := s.sentMalformed()
 
-	s.runBlock("correct.md", "jq")
+	s.runBlock("is_malformed=")
 
 	requireRepaired(s, malformed, nil)
 	requireCopy(s, filepath.Join(s.dir, "originals.json"), slices.Concat(malformed, behindMalformed()))
@@ -208,7 +208,7 @@ func discardMalformed(s *shop) {
 	group := find(s.t, `\d events +\S+ +(\S+)`, s.requireStatus("50 events", "cannot unmarshal number"))
 
 	token := find(s.t, `token +(\S+)`, s.run("group", labels, group))
-	s.runBlock("operate.md", "discard-group", "GROUP="+group, "TOKEN="+token)
+	s.runBlock("idempotency discard-group --yes", "GROUP="+group, "TOKEN="+token)
 
 	requireRepaired(s, malformed, malformed)
 	requireCopy(s, filepath.Join(s.dir, "copy.json"), malformed)

@@ -98,10 +98,10 @@ func (f *fleet) goOn(events int) {
 }
 
 // step is [shop.runBlock] under traffic.
-func (f *fleet) step(guide, text string, variables ...string) {
+func (f *fleet) step(text string, variables ...string) {
 	f.t.Helper()
 	f.goOn(5)
-	f.runBlock(guide, text, variables...)
+	f.runBlock(text, variables...)
 }
 
 // lag counts the events of a topic that its group has not committed.

@@ -84,9 +84,9 @@ func newBadDay(f *fleet) *badDay {
 	return d
 }
 
-// retry follows step 4.
+// retry clears the parked events before a replay.
 func (d *badDay) retry() {
-	d.retryAll(4)
+	d.retryAll(retryHandler)
 	d.awaitIdle()
 }
 
@@ -107,9 +107,9 @@ func rewindIsShort(d *badDay) {
 
 func shortRewindParksAnEvent(d *badDay) {
 	d.parkByShortRewind()
-	require.NotEqual(d.t, "0\n", d.runBlock(recoverStep(11), "undone.missing"))
+	require.NotEqual(d.t, "0\n", d.runBlock(countNotParked))
 	d.requireComplaint("events are missing")
-	require.Contains(d.t, d.runBlock(scriptsGuide, "event_id from undone.missing"), placed.ID)
+	require.Contains(d.t, d.runUsage("event_id from undone.missing"), placed.ID)
 
 	d.putBack()
 	d.retry()
@@ -144,11 +144,11 @@ func shortRewindChangesAPayment(d *badDay) {
 		d.pauseDownstream()
 		d.undoUpstream()
 		d.forget()
-		d.fleet.rewind(recoverStep(10), d.name+"-orders", d.name+"-orders", time)
+		d.fleet.rewind(d.name+"-orders", d.name+"-orders", time)
 		d.resume()
 		d.awaitNoLag("-orders")
 		d.awaitCount("idempotency_parked", 0)
-		return d.runBlock(recoverStep(12), "count-missing.sql")
+		return d.runBlock("count-missing.sql")
 	}
 	tooLate := d.now()
 	d.pause()
@@ -172,7 +172,7 @@ func fixNeedsARecovery(d *badDay) {
 	d.awaitIdle()
 	d.exec("update label set cents = 13 where event_id in (select event_id from idempotency_claim where claimed_at >= '" + fixed + "')")
 	second := recovery{fleet: d.fleet, since: fixed, rewindTo: fixed}
-	second.succeed(d.block(scriptsGuide, "set since"))
+	second.succeed(d.usage("set since"))
 	second.replay()
 
 	second.requireMissing()
@@ -195,11 +195,12 @@ func eventsAreDeleted(d *badDay) {
 	d.exec(`update label set cents = 12, printed = '12;' where cents = 1200;
 		update order_state set cents = 12 where cents = 1200`)
 	d.since = firstReplay
-	d.succeed(d.block(scriptsGuide, "set since"))
+	d.succeed(d.usage("set since"))
 	d.replay()
 
 	d.requireMissing()
-	d.step(scriptsGuide, "put-back.sql", "HANDLER="+printLabels, "TABLES=parcel", "PUT_BACK_SQL=none")
+	d.goOn(5)
+	d.runUsage("put-back.sql", "HANDLER="+printLabels, "TABLES=parcel", "PUT_BACK_SQL=none")
 	d.exec("update parcel set cents = 12 where cents = 1200")
 }
 
@@ -242,7 +243,7 @@ func undoComesAfterForget(d *badDay) {
 	d.replayDoubled()
 }
 
-// replayDoubled follows steps 10 to 13 for events that are forgotten but not undone, and then the advice of the check.
+// replayDoubled replays events that are forgotten but not undone, and then follows the advice of the check.
 func (d *badDay) replayDoubled() {
 	d.rewind()
 	d.resume()
@@ -251,8 +252,8 @@ func (d *badDay) replayDoubled() {
 	d.awaitNoLag("-labels")
 	require.Negative(d.t, d.lackingRows())
 
-	require.Empty(d.t, d.runBlock(recoverStep(12), "count-missing.sql"), "a 0 would let a downstream handler pay for the doubled rows")
-	d.requireComplaint("step 8 undid no event")
+	require.Empty(d.t, d.runBlock("count-missing.sql"), "a 0 would let a downstream handler pay for the doubled rows")
+	d.requireComplaint("undo.sql undid no event")
 	d.replay()
 
 	// The undo has removed the rows of both runs.
@@ -284,12 +285,12 @@ func roleIsWrong(d *badDay) {
 	d.pause()
 	d.createSchema()
 	d.pauseDownstream()
-	block, sample := d.block(recoverStep(7), "undo-downstream.sql"), "EVENT_ID="+labelCreatedID(placed.ID)
+	block, sample := d.block("undo-downstream.sql"), "EVENT_ID="+labelCreatedID(placed.ID)
 	d.succeed(strings.Replace(block, "$ROLES", "payment", 1))
 
-	require.NotContains(d.t, d.runBlock(recoverStep(7), "select topic", sample), "(discarded) until the replay")
+	require.NotContains(d.t, d.runBlock(showTemporary, sample), "(discarded) until the replay")
 	d.succeed(strings.Replace(block, "$ROLES", "payment, label-created", 1))
-	require.Contains(d.t, d.runBlock(recoverStep(7), "select topic", sample), "(discarded) until the replay")
+	require.Contains(d.t, d.runBlock(showTemporary, sample), "(discarded) until the replay")
 	d.replay()
 }
 
@@ -324,7 +325,7 @@ func rewindIsSkipped(d *badDay) {
 	d.undo()
 	d.forget()
 	// The person takes the list of the old offsets for the rewind.
-	require.Contains(d.t, d.runBlock(recoverStep(10), "--describe", "KAFKA_BROKERS="+servers.Address(d.t, servers.Kafka), "GROUP="+d.name+"-orders"), "CURRENT-OFFSET")
+	require.Contains(d.t, d.runBlock(`--group "$GROUP" --describe`, "KAFKA_BROKERS="+servers.Address(d.t, servers.Kafka), "GROUP="+d.name+"-orders"), "CURRENT-OFFSET")
 	d.resume()
 
 	d.requireMissing()
@@ -371,7 +372,6 @@ func rehearsalIsObeyed(d *badDay) {
 }
 
 func restoreRewindsTooLittle(f *fleet) {
-	const guide = "restore.md"
 	r := &recovery{fleet: f, rewindTo: f.now(), isAfterRestore: true}
 	f.deploy(good)
 	f.goOn(20)
@@ -386,21 +386,21 @@ func restoreRewindsTooLittle(f *fleet) {
 	f.run("pause", labels)
 
 	f.stopAll()
-	for _, text := range []string{"restore-save.sql", "pg_restore", "restore-calls.sql", "restore-discards.sql"} {
-		f.step(guide, text, "SAVE_FROM="+r.rewindTo)
+	for _, text := range []string{"restore-save.sql", restoreBackup, "restore-calls.sql", "restore-discards.sql"} {
+		f.step(text, "SAVE_FROM="+r.rewindTo)
 	}
-	f.rewind(guide, f.name+"-orders", f.name+"-orders", tooLate)
-	f.rewind(guide, f.name+"-labels", f.name+"-labels", r.rewindTo)
-	f.step(guide, "pause")
+	f.rewind(f.name+"-orders", f.name+"-orders", tooLate)
+	f.rewind(f.name+"-labels", f.name+"-labels", r.rewindTo)
+	f.step(pausePrinter)
 	r.since = f.now()
 	f.deploy(good)
 	f.awaitNoLag("-orders")
 
-	out, err := f.shell(f.block(guide+"#6", "restore-check.sql"), "")
+	out, err := f.shell(f.block("restore-check.sql"), "")
 	require.Error(f.t, err)
 	require.Contains(f.t, out, labels+"|20\n")
 
 	r.replay()
 	r.requireComplete()
-	require.Equal(f.t, "0\n", f.runBlock(guide+"#7", "restore-check.sql"))
+	require.Equal(f.t, "0\n", f.runBlock("restore-check.sql"))
 }

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 )
 
 // TestRepairs checks that each repair ends with the rows and payments of a run without its incident.
@@ -96,7 +98,7 @@ func wrongRowsAreCommitted(f *fleet) {
 	require.NotZero(f.t, f.count("idempotency_parked where state = 'stuck'"))
 
 	f.deploy(good)
-	f.step(recoverStep(4), "retry-all")
+	f.step(retryHandler)
 	r := &recovery{fleet: f, since: since, rewindTo: rewindTo}
 	r.pause()
 	r.undoDownstream()
@@ -110,27 +112,23 @@ func wrongRowsAreCommitted(f *fleet) {
 
 	f.awaitParked(numericZip.ID)
 	f.correct(numericZip)
-	f.requireChangedRequest(recoverStep(11), culprit, f.awaitParked(culprit))
+	f.requireChangedRequest(culprit, f.awaitParked(culprit))
 	f.awaitNoLag("-orders")
-	require.Equal(f.t, "0\n", f.runBlock(recoverStep(11), "undone.missing"))
+	require.Equal(f.t, "0\n", f.runBlock(countNotParked))
 	// The person refunds the difference at the provider.
 	right := paymentOf(culprit, price)
 	f.exec("update payment set event_id = '" + right + "' where event_id = '" + paymentOf(culprit, 100*price) + "'")
-	f.step(recoverStep(11), "update-request.sql", "OPERATION_KEY="+culprit, "REQUEST="+strconv.Quote(right))
-	f.step(recoverStep(11), "idempotency retry", "EVENT_ID="+culprit)
+	f.step("update-request.sql", "OPERATION_KEY="+culprit, "REQUEST="+strconv.Quote(right))
+	f.step(`idempotency retry "$HANDLER" "$EVENT_ID"`, "EVENT_ID="+culprit)
 	f.awaitCount(parkedOf(labels), 0)
 	r.releasePayments()
 	r.requireComplete()
 }
 
 // requireChangedRequest checks that an event has failed with the error that the guide shows.
-func (s *shop) requireChangedRequest(guide, operationKey, got string) {
-	require.Contains(s.t, got, strings.Replace(s.shownOutput(guide), "P-1", operationKey, 1))
-}
-
-// shownOutput returns the first sample output of a guide.
-func (s *shop) shownOutput(guide string) string {
-	return find(s.t, "```text\n([^`]*)\n```", s.page(guide))
+func (s *shop) requireChangedRequest(operationKey, got string) {
+	shown := manualtest.Block(s.t, "text", `call "payment.capture/P-1": the operation key was used before`)
+	require.Contains(s.t, got, strings.Replace(strings.TrimSpace(shown), "P-1", operationKey, 1))
 }
 
 func chainIsRestored(f *fleet) {
@@ -164,17 +162,16 @@ func chainIsRestored(f *fleet) {
 	f.awaitCount("idempotency_parked", 0)
 	f.awaitPrinter()
 
-	const guide = "restore.md"
 	f.stopAll()
-	f.step(guide, "restore-save.sql", "SAVE_FROM="+rewindTo)
-	f.step(guide, "pg_restore")
+	f.step("restore-save.sql", "SAVE_FROM="+rewindTo)
+	f.step(restoreBackup)
 	require.Equal(f.t, 10, f.count("idempotency_parked where event_id like 'O-666/%'"))
-	f.step(guide, "restore-calls.sql")
-	f.step(guide, "restore-discards.sql")
-	f.step(guide, "retry-all")
-	f.rewind(guide, f.name+"-orders", f.name+"-orders", rewindTo)
-	f.rewind(guide, f.name+"-labels", f.name+"-labels", rewindTo)
-	f.step(guide, "pause")
+	f.step("restore-calls.sql")
+	f.step("restore-discards.sql")
+	f.step(retryHandler)
+	f.rewind(f.name+"-orders", f.name+"-orders", rewindTo)
+	f.rewind(f.name+"-labels", f.name+"-labels", rewindTo)
+	f.step(pausePrinter)
 	f.deploy(good)
 	f.awaitNoLag("-orders")
 	require.Contains(f.t, f.awaitParked(conflict.ID), "different content")
@@ -182,13 +179,13 @@ func chainIsRestored(f *fleet) {
 	f.awaitParked(numericZip.ID)
 	f.correct(numericZip)
 	f.awaitCount("idempotency_parked", 0)
-	out, err := f.shell(f.block(guide+"#6", "restore-check.sql"), "")
+	out, err := f.shell(f.block("restore-check.sql"), "")
 	require.Error(f.t, err)
 	require.Contains(f.t, out, printLabels+"|")
 	require.NotContains(f.t, out, labels+"|")
-	f.step(guide, "resume")
+	f.step(resumePrinter)
 	f.awaitIdle()
-	require.Equal(f.t, "0\n", f.runBlock(guide+"#7", "restore-check.sql"))
+	require.Equal(f.t, "0\n", f.runBlock("restore-check.sql"))
 }
 
 func oldReleaseFailsOnANewType(f *fleet) {
@@ -215,7 +212,7 @@ func oldReleaseIsPaused(f *fleet) {
 	}
 
 	f.deploy(good)
-	f.step(recoverStep(2), "resume")
+	f.step(resumeHandler)
 }
 
 func oldReleaseHasIgnoredAType(f *fleet) {
@@ -259,10 +256,10 @@ func orderingKeyIsFlooded(f *fleet) {
 		f.awaitCount(from, min(keyLimit, len(left)))
 		f.awaitParked(left[0].ID)
 		id := left[0].ID
-		f.step("operate.md", "discard-key", "EVENT_ID="+id, "TOKEN="+find(f.t, `token +(\S+)`, f.run("parked", id)))
+		f.step("idempotency discard-key --yes", "EVENT_ID="+id, "TOKEN="+find(f.t, `token +(\S+)`, f.run("parked", id)))
 	}
 
-	changes, copied := f.runBlock("operate.md", "idempotency changes"), string(must(os.ReadFile(filepath.Join(f.dir, "copy.json"))))
+	changes, copied := f.runBlock("idempotency changes "+labels+"\n"), string(must(os.ReadFile(filepath.Join(f.dir, "copy.json"))))
 	for _, e := range worthless {
 		require.Regexp(f.t, e.ID+`\b.*`+f.positions[e.ID]+`\b`, changes)
 		require.Contains(f.t, copied, string(must(json.Marshal(must(json.Marshal(e))))), "the payload of "+e.ID)

@@ -15,7 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// TestRestoreCheck gives the last step of restore.md each way in which an event can come back, or
+// TestRestoreCheck gives restore-check.sql each way in which an event can come back, or
 // fail to. The old database has processed the events a, b and c.
 //
 //nolint:paralleltest // The cases share a database.
@@ -46,7 +46,7 @@ func TestRestoreCheck(t *testing.T) {
 		{
 			name:   "EventsAreStillParked",
 			before: func() { d.park(labels, "first", "behind") },
-			output: d.shownOutput("restore.md#7") + "\n",
+			output: "0\n" + stillParked + "2\n",
 		},
 		{
 			name:   "ParkedEventIsProcessed",
@@ -115,12 +115,12 @@ func TestRestoreCheck(t *testing.T) {
 			if c.before != nil {
 				c.before()
 			}
-			d.succeed("rm -rf saved; SAVE_FROM=2020-01-01\n" + d.block("restore.md#1", "restore-save.sql"))
+			d.succeed("rm -rf saved; SAVE_FROM=2020-01-01\n" + d.block("restore-save.sql"))
 			if c.after != nil {
 				c.after()
 			}
 
-			out, err := d.shell(d.block("restore.md#7", "restore-check.sql"), "")
+			out, err := d.shell(d.block("restore-check.sql"), "")
 
 			if c.failure == "" {
 				require.NoError(t, err, out)

@@ -48,22 +48,22 @@ func backupIsRestored(s *shop) {
 	s.stop(syscall.SIGTERM)
 	// The person knows that this call was made, and has to look up its answer.
 	s.exec("update idempotency_call set answer = null where key = '" + unanswered.ID + "'")
-	require.Regexp(s.t, `^(COPY \d+\n){4}$`, s.runBlock("restore.md", "restore-save.sql", "SAVE_FROM="+since))
+	require.Regexp(s.t, `^(COPY \d+\n){4}$`, s.runBlock("restore-save.sql", "SAVE_FROM="+since))
 	repairs := string(must(os.ReadFile(filepath.Join(s.dir, "saved", "repairs.csv"))))
-	s.runBlock("restore.md", "pg_restore")
-	_, err := s.shell(s.block("restore.md", "restore-save.sql"), "", "SAVE_FROM="+since)
-	require.Error(s.t, err, "a repetition of step 1 must not overwrite the calls")
+	s.runBlock(restoreBackup)
+	_, err := s.shell(s.block("restore-save.sql"), "", "SAVE_FROM="+since)
+	require.Error(s.t, err, "a second export must not overwrite the calls")
 	require.Equal(s.t, 10+len(unpublished), s.count("label"))
-	s.runBlock("restore.md", "restore-calls.sql")
+	s.runBlock("restore-calls.sql")
 	s.run("executed", capture.Name, unanswered.ID, "true")
 	// This is the way of a person who has no discards.csv. [chainIsRestored] uses that file.
 	for _, e := range []event{discarded, skipped} {
 		require.Contains(s.t, repairs, e.ID)
-		s.runBlock("restore.md", "idempotency skip", "EVENT_ID="+e.ID)
+		s.runBlock(skipEvent, "EVENT_ID="+e.ID)
 	}
 	s.correct(corrected)
-	s.rewind("restore.md", s.name+labels, s.name+"-orders", since)
-	s.rewind("restore.md", s.name+history, s.name+"-orders", since)
+	s.rewind(s.name+labels, s.name+"-orders", since)
+	s.rewind(s.name+history, s.name+"-orders", since)
 	s.start(good)
 
 	s.awaitRows("label", without(s.sent, []event{discarded, skipped, parkedLater}))
@@ -82,7 +82,7 @@ func backupIsRestored(s *shop) {
 	for _, msg := range s.published() {
 		require.Equal(s.t, idempotency.ShortKey(labels+"\x00"+string(msg.Payload)+"\x00label-created"), msg.Metadata.Get(idempotency.EventIDMetadata))
 	}
-	require.Equal(s.t, "0\n", s.runBlock("restore.md#7", "restore-check.sql"))
+	require.Equal(s.t, "0\n", s.runBlock("restore-check.sql"))
 	s.requireCalm()
 }
 
@@ -127,11 +127,11 @@ func buildTools(t *testing.T) commandtest.Command {
 	return command
 }
 
-// rewind runs the block of a guide until it prints new offsets, because the tool also succeeds while the group is active.
-func (s *shop) rewind(guide, group, topic, to string) {
+// rewind runs the runbook's block until it prints new offsets, because the tool also succeeds while the group is active.
+func (s *shop) rewind(group, topic, to string) {
 	s.t.Helper()
 	await.True(s.t, func() bool {
-		out := s.runBlock(guide, "--reset-offsets", "KAFKA_BROKERS="+servers.Address(s.t, servers.Kafka), "GROUP="+group, "TOPIC="+topic, "REWIND_TO="+to)
+		out := s.runBlock(`--to-datetime "$REWIND_TO"`, "KAFKA_BROKERS="+servers.Address(s.t, servers.Kafka), "GROUP="+group, "TOPIC="+topic, "REWIND_TO="+to)
 		return strings.Contains(out, topic+" ")
 	})
 	for _, commit := range s.commits(group, topic) {

@@ -3,7 +3,9 @@ package incidents
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 
@@ -15,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
@@ -46,7 +49,7 @@ func TestRecoverySQL(t *testing.T) {
 		"DownstreamHasItsOwnDatabase": downstreamHasItsOwnDatabase,
 		"DelayedMessagesAreRemoved":   delayedMessagesAreRemoved,
 		"OtherHandlerOnlyUpdates":     otherHandlerOnlyUpdates,
-		"OutputIsAsShown":             outputIsAsShown,
+		"OutputHasTheCounts":          outputHasTheCounts,
 		"SharedTableStopsTheUndo":     sharedTableStopsTheUndo,
 		"SharedTableStopsTheCheck":    sharedTableStopsTheCheck,
 		"DownstreamTableIsShared":     downstreamTableIsShared,
@@ -76,25 +79,25 @@ func rowsAreFixedInPlace(d *drill) {
 	d.startIncident()
 	d.deliver(labels, wrongLabel, "a", "b", "edited")
 	d.deliver(labels, rightLabel, "right")
-	require.Contains(d.t, d.runBlock(recoverStep(1), "pause"), "The handler has stopped")
+	require.Contains(d.t, d.runBlock(pauseHandler), "The handler has stopped")
 
-	backUp := d.block(recoverStep(2), "create table")
+	backUp := d.block("create table label_before_fix")
 	require.Contains(d.t, d.succeed(backUp), "SELECT 3\n")
 	d.exec("update label set cents = 15 where event_id = 'edited'")
-	require.Equal(d.t, "UPDATE 2\n", d.runBlock(recoverStep(2), "update label"))
+	require.Equal(d.t, "UPDATE 2\n", d.runBlock("update label t set cents"))
 
-	// Repeating the step harms neither the backup nor the rows.
+	// Repeating the commands harms neither the backup nor the rows.
 	d.fail(backUp, "already exists")
-	require.Equal(d.t, "UPDATE 0\n", d.runBlock(recoverStep(2), "update label"))
+	require.Equal(d.t, "UPDATE 0\n", d.runBlock("update label t set cents"))
 	require.Equal(d.t, 3, d.count("label_before_fix where cents = 1200"))
 
-	d.runBlock(recoverStep(2), "resume")
+	d.runBlock(resumeHandler)
 	d.deliver(labels, rightLabel, "a", "b", "new")
 	want := []string{"(a,12)", "(b,12)", "(edited,15)", "(new,12)", "(old,1200)", "(right,12)"}
 	require.Equal(d.t, want, d.rows("(select event_id, cents from label)"))
 }
 
-// requestIsUpdated follows replay.md, outside a recovery.
+// requestIsUpdated updates a saved request outside a replay.
 func requestIsUpdated(d *drill) {
 	type payment struct {
 		ID     string
@@ -117,13 +120,13 @@ func requestIsUpdated(d *drill) {
 	require.NoError(d.t, pay("a", 1200))
 	err := pay("b", 12)
 	require.Error(d.t, err)
-	d.requireChangedRequest(replayGuide, "P-1", err.Error())
+	d.requireChangedRequest("P-1", err.Error())
 
-	require.Equal(d.t, "UPDATE 1\n", d.succeed(d.block(replayGuide, "export")+d.block(replayGuide, "update-request.sql")))
+	require.Equal(d.t, "UPDATE 1\n", d.succeed(d.block("export CALL_NAME=")+d.block("update-request.sql")))
 	require.NoError(d.t, pay("b", 12))
 	require.Equal(d.t, 1, charges)
 	require.Equal(d.t, 1, d.count("undone.call where request like '%1200%'"))
-	d.runBlock(replayGuide, "drop table")
+	d.runUsage("drop table undone.call")
 }
 
 func counterIsReset(d *drill) {
@@ -136,7 +139,7 @@ func counterIsReset(d *drill) {
 	require.Equal(d.t, 2, d.count("label"))
 
 	for range 2 {
-		d.succeed(d.block(scriptsGuide, "reset-counts.sql") + d.undoBlock())
+		d.succeed(d.usage("reset-counts.sql") + d.undoBlock())
 		require.Equal(d.t, []string{"(1,5)"}, d.rows("customer"))
 	}
 	d.forget()
@@ -162,19 +165,40 @@ func otherHandlerOnlyUpdates(d *drill) {
 	d.finish([]string{labels}, "a")
 }
 
-func outputIsAsShown(d *drill) {
+func outputHasTheCounts(d *drill) {
 	var events []string
 	for i := range 20 {
 		events = append(events, fmt.Sprint("O-", i))
 	}
 	d.deliver(labels, wrongLabel, events...)
-	require.Equal(d.t, strings.Fields(d.shownOutput(recoverStep(8))), strings.Fields(d.undo()))
+	const undone = `
+		 table_name | removed
+		------------+---------
+		 label      |      20
+		(1 row)
+
+		 undone
+		--------
+		     20
+		(1 row)`
+	require.Equal(d.t, strings.Fields(undone), strings.Fields(d.undo()))
 
 	events = append(events, "new")
 	d.deliver(labels, rightLabel, events...)
 
-	shown := d.shownOutput(recoverStep(13))
-	require.Equal(d.t, strings.Fields(shown), strings.Fields(d.succeed(d.checkBlock())))
+	const checked = `
+		 missing_events
+		----------------
+		              0
+		(1 row)
+
+		 table_name | removed | written | events_that_differ
+		------------+---------+---------+--------------------
+		 label      |      20 |      20 |                  0
+		(1 row)
+
+		The check passed.`
+	require.Equal(d.t, strings.Fields(checked), strings.Fields(d.succeed(d.checkBlock())))
 	d.finish([]string{labels}, events...)
 }
 
@@ -186,7 +210,7 @@ func sharedTableStopsTheUndo(d *drill) {
 	d.fail(d.undoBlock(), "rows written by "+returnLabels)
 	require.Equal(d.t, 4, d.count("label"))
 
-	d.runBlock(scriptsGuide, "condition=")
+	d.runUsage("t.subscriber_id = c.subscriber_id")
 	d.undo()
 	d.deliver(labels, rightLabel, "a", "b")
 	d.finish([]string{labels, returnLabels}, "a", "b")
@@ -205,10 +229,10 @@ func sharedTableStopsTheCheck(d *drill) {
 	d.undo()
 	d.deliver(labels, rightLabel, "a", "b")
 	d.requireStop("row counts differ in label")
-	require.Contains(d.t, d.runBlock(scriptsGuide, "show-differences.sql"), returnLabels)
+	require.Contains(d.t, d.runUsage("show-differences.sql"), returnLabels)
 
-	d.runBlock(scriptsGuide, "put-back-rows.sql")
-	require.Contains(d.t, d.runBlock(scriptsGuide, "put-back-rows.sql"), "INSERT 0 0")
+	d.runUsage("put-back-rows.sql")
+	require.Contains(d.t, d.runUsage("put-back-rows.sql"), "INSERT 0 0")
 	d.finish([]string{labels, returnLabels}, "a", "b")
 }
 
@@ -222,18 +246,18 @@ func downstreamTableIsShared(d *drill) {
 	want := d.rows("parcel")
 
 	d.createSchema()
-	undoDownstream := d.block(recoverStep(7), "undo-downstream.sql")
+	undoDownstream := d.block("undo-downstream.sql")
 	d.fail(undoDownstream, "rows written by "+returnLabels)
 
 	d.exec("update parcel set event_id = event_id")
 	d.succeed(undoDownstream)
-	d.runBlock(recoverStep(7), `-c "delete`)
+	d.runBlock(deleteTemporary)
 	d.undo()
 	d.deliver(labels, rightLabel, "a")
 	d.deliver(printLabels, insertParcel, id)
 	d.requireStop("row counts differ in parcel")
 
-	d.succeed(strings.Replace(d.block(scriptsGuide, "put-back-rows.sql"), "table=label", "table=parcel", 1))
+	d.succeed(strings.Replace(d.usage("put-back-rows.sql"), "table=label", "table=parcel", 1))
 	require.Equal(d.t, want, d.rows("parcel"))
 	d.finish([]string{labels}, "a")
 }
@@ -243,7 +267,7 @@ func restoredRowsAreNotForeign(d *drill) {
 	d.deliver(labels, wrongLabel, "a")
 	d.deliver(history, "select $1::text, $2::text", "a")
 	d.backUp()
-	d.runBlock("restore.md", "pg_restore")
+	d.runBlock(restoreBackup)
 
 	d.undo()
 	d.deliver(labels, rightLabel, "a")
@@ -268,7 +292,7 @@ func wrongColumnIsCorrected(d *drill) {
 	d.matchLabels("-v event_id=t.id")
 	require.Regexp(d.t, `label +\| +0\n`, d.succeed(d.undoBlock()))
 
-	d.runBlock(scriptsGuide, "put-back.sql")
+	d.runUsage("put-back.sql")
 	d.matchLabels("")
 	d.undo()
 	d.deliver(labels, rightLabel, "a")
@@ -307,7 +331,7 @@ func fixWritesFewerRows(d *drill) {
 	d.deliver(labels, rightLabel, "a", "b")
 	d.requireStop("label | 4 | 2 | 2")
 
-	d.runBlock(scriptsGuide, "accept-differences.sql")
+	d.runUsage("accept-differences.sql")
 	d.succeed(d.checkBlock())
 
 	// Neither the accepted difference nor the passed check covers a later loss.
@@ -318,7 +342,7 @@ func fixWritesFewerRows(d *drill) {
 	d.deliver(labels, rightLabel, "a", "b")
 	d.requireStop("row counts differ")
 
-	d.runBlock(scriptsGuide, "accept-differences.sql")
+	d.runUsage("accept-differences.sql")
 	d.finish([]string{labels}, "a", "b")
 }
 
@@ -336,7 +360,7 @@ func policyHidesRows(d *drill) {
 	d.deliver(labels, wrongLabel, "a")
 
 	d.createSchema()
-	d.fail(d.block(recoverStep(7), "undo-downstream.sql"), refusal)
+	d.fail(d.block("undo-downstream.sql"), refusal)
 	d.fail(d.undoBlock(), refusal)
 
 	d.exec("alter role " + role + " bypassrls")
@@ -351,7 +375,7 @@ func policyHidesRows(d *drill) {
 }
 
 func copiesAreLeftOver(d *drill) {
-	const refusal = "Copies from an earlier recovery"
+	const refusal = "created for another SINCE; see the comment in prepare.sql"
 	d.deliver(labels, wrongLabel, "a")
 	d.undo()
 	d.deliver(labels, rightLabel, "a")
@@ -363,18 +387,18 @@ func copiesAreLeftOver(d *drill) {
 	d.forget()
 	d.deliver(labels, rightLabel, "b")
 	d.requireStop(refusal)
-	d.fail(d.block(recoverStep(5), "prepare.sql"), refusal)
+	d.fail(d.block("prepare.sql"), refusal)
 	d.fail(d.undoBlock(), refusal)
 
 	// Copies that have no recorded SINCE are refused too.
 	d.exec("drop table undone.this_recovery")
-	d.fail(d.block(recoverStep(5), "prepare.sql"), refusal)
+	d.fail(d.block("prepare.sql"), refusal)
 
-	require.Contains(d.t, d.runBlock(scriptsGuide, "select since"), labels)
-	d.runBlock(scriptsGuide, "rename to")
+	require.Contains(d.t, d.runUsage("select since"), labels)
+	d.runUsage("rename to")
 	d.undo()
 	d.deliver(labels, rightLabel, "b")
-	d.runBlock(scriptsGuide, "accept-differences.sql")
+	d.runUsage("accept-differences.sql")
 	d.finish([]string{labels}, "a", "b")
 }
 
@@ -392,7 +416,7 @@ func handlerOnlyUpdates(d *drill) {
 	d.createSchema()
 	d.forget()
 	d.deliver(labels, update, "a")
-	d.requireStop("step 8 undid no event")
+	d.requireStop("undo.sql undid no event")
 
 	d.undo()
 	d.deliver(labels, update, "a")
@@ -416,7 +440,7 @@ func generatedColumnsArePutBack(d *drill) {
 	d.createSchema()
 	d.succeed(d.undoBlock())
 
-	d.runBlock(scriptsGuide, "put-back.sql")
+	d.runUsage("put-back.sql")
 	require.Equal(d.t, want, d.rows("label"))
 
 	d.undo()
@@ -440,7 +464,7 @@ func cascadeStopsTheUndo(d *drill) {
 	// The same list must work for putting the rows back, where the parents come first.
 	d.export("TABLES=line, label")
 	d.succeed(d.undoBlock())
-	d.runBlock(scriptsGuide, "put-back.sql")
+	d.runUsage("put-back.sql")
 	require.Equal(d.t, 2, d.count("line"))
 
 	d.undo()
@@ -454,16 +478,16 @@ func childTableIsInAnotherSchema(d *drill) {
 	d.exec(`create schema shipping;
 		create table shipping.item (label_id int references label on delete cascade) partition by list (label_id);
 		create table shipping.other_item partition of shipping.item default`)
-	d.export("PGOPTIONS=" + find(d.t, "PGOPTIONS='(.*?)'", d.page(recoverGuide)))
+	d.export("PGOPTIONS=" + find(d.t, "PGOPTIONS='(-c search_path=shipping,.*?)'", wholeManual(d.t)))
 	d.deliver(labels, insert, "a", "b")
 
 	d.createSchema()
 	d.export("TABLES=item,label")
-	d.runBlock(scriptsGuide, "table=item")
+	d.runUsage("table=item")
 	d.undo()
 	d.deliver(labels, insert, "a")
 	d.requireStop("item | 2 | 1 | 1")
-	differences := d.succeed(strings.Replace(d.block(scriptsGuide, "show-differences.sql"), "label", "item", 1))
+	differences := d.succeed(strings.Replace(d.usage("show-differences.sql"), "label", "item", 1))
 	require.Regexp(d.t, `b +\| +1 \| +0\n`, differences)
 
 	d.deliver(labels, insert, "b")
@@ -485,6 +509,17 @@ func onlyRecentConflictsCount(d *drill) {
 	// The check must also work for a service that has no table for parking.
 	d.exec("alter table idempotency_parked rename to hidden")
 	d.finish([]string{labels}, "old", "a")
+}
+
+// wholeManual returns the text of all pages, for what a sentence shows rather than a block.
+func wholeManual(t *testing.T) string {
+	t.Helper()
+	pages := manualtest.Pages(t)
+	var text strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(pages)) {
+		text.WriteString(pages[name])
+	}
+	return text.String()
 }
 
 // drill is a recovery without a broker or a running service, which keeps it cheap. It hands events straight to the middleware.
@@ -540,21 +575,21 @@ func (d *drill) parkConflict(eventID string) {
 	require.NoError(d.t, parked.Store(d.store).ParkingTable().Park(d.t.Context(), e, failure, parked.Limits{}))
 }
 
-func (d *drill) undoBlock() string { return d.block(recoverStep(8), "undo.sql") }
+func (d *drill) undoBlock() string { return d.block("undo.sql") }
 
-func (d *drill) checkBlock() string { return d.block(recoverStep(13), "check.sql") }
+func (d *drill) checkBlock() string { return d.block("-f check.sql") }
 
-func (d *drill) dropBlock() string { return d.block(recoverStep(14), "finish.sql") }
+func (d *drill) dropBlock() string { return d.block("finish.sql") }
 
-func (d *drill) createSchema() { d.succeed(d.block(recoverStep(5), "prepare.sql")) }
+func (d *drill) createSchema() { d.succeed(d.block("prepare.sql")) }
 
-// matchLabels tells the undo how to find the handler's labels, with the options that step 6 describes.
+// matchLabels tells the undo how to find the handler's labels, with the options that match-rows.sql describes.
 func (d *drill) matchLabels(options string) {
 	d.createSchema()
 	d.succeed(`psql "$DATABASE_URL" -f match-rows.sql -v handler="$HANDLER" -v table=label ` + options)
 }
 
-// undo follows steps 5, 8 and 9, and returns the output of step 8.
+// undo removes the rows and the claims, and returns the output of undo.sql.
 func (d *drill) undo() string {
 	d.createSchema()
 	out := d.succeed(d.undoBlock())
@@ -567,7 +602,7 @@ func (d *drill) forget() {
 	d.exec(fmt.Sprintf("delete from idempotency_claim where subscriber_id = '%s' and claimed_at >= '%s'", labels, d.since))
 }
 
-// requireStop checks that step 13 fails with the text, and that the copies survive a reader who carries on.
+// requireStop requires that the check fails with the text, and that the copies survive a reader who carries on.
 func (d *drill) requireStop(text string) {
 	d.t.Helper()
 	d.fail(d.checkBlock(), text)
@@ -575,7 +610,7 @@ func (d *drill) requireStop(text string) {
 	require.NotZero(d.t, d.count("undone.claim"))
 }
 
-// finish follows steps 13 and 14, and compares the labels with those of a control run in which the handlers never had a bug.
+// finish ends the recovery, and compares the labels with those of a control run in which the handlers never had a bug.
 func (d *drill) finish(handlers []string, events ...string) {
 	d.t.Helper()
 	const content = "(select event_id, subscriber_id, cents, euros from label)"

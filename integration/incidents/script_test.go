@@ -34,7 +34,7 @@ func TestScriptChangesOnlyItsField(t *testing.T) {
 	}
 
 	s := &shop{t: t, dir: t.TempDir(), command: commandtest.Build(t).With("DATABASE_URL=" + database.String())}
-	s.runBlock("correct.md", "jq")
+	s.runBlock("is_malformed=")
 
 	for i, c := range cases {
 		require.Equal(t, c[1], string(must(table.Content(t.Context(), int64(i+1), 1000)).Correction))

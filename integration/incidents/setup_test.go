@@ -11,10 +11,10 @@ import (
 
 // The other drills set runbookVariables themselves, so this one checks that a reader ends up with the same values.
 func variablesAreExported(d *drill) {
-	page := d.page(recoverGuide) + d.page(reprocessGuide) + d.page(scriptsGuide)
-	script := []string{find(d.t, "`(export PUT_BACK_SQL=.*?)`", page)}
-	for _, block := range regexp.MustCompile("```sh\n((?:export .*\n)+)```").FindAllStringSubmatch(page, -1) {
-		script = append(script, block[1])
+	// No block sets the first variable. The comment in put-back.sql tells the reader how to choose it.
+	script := []string{"export PUT_BACK_SQL=none"}
+	for _, name := range []string{"SINCE", "TABLES", "DOWNSTREAM_TABLES", "CALL_NAME"} {
+		script = append(script, d.block("export "+name+"="))
 	}
 	file := d.writeFile("exports.sh", strings.Join(append(script, "env"), "\n"))
 
@@ -27,16 +27,16 @@ func variableIsMissing(d *drill) {
 	d.deliver(printLabels, wrongParcel, labelCreatedID("a"))
 	d.createSchema()
 
-	d.requireVariables(d.block(recoverStep(5), "prepare.sql"))
-	d.requireVariables(d.block(scriptsGuide, "condition="))
-	d.requireVariables(d.block(recoverStep(7), "undo-downstream.sql"))
+	d.requireVariables(d.block("prepare.sql"))
+	d.requireVariables(d.usage("t.subscriber_id = c.subscriber_id"))
+	d.requireVariables(d.block("undo-downstream.sql"))
 	d.requireVariables(d.undoBlock())
 
 	d.undo()
-	d.requireVariables(d.block(scriptsGuide, "put-back.sql"))
+	d.requireVariables(d.usage("put-back.sql"))
 
 	d.deliver(labels, rightLabel, "a")
-	d.requireVariables(d.block(recoverStep(12), "count-missing.sql"))
+	d.requireVariables(d.block("count-missing.sql"))
 	d.requireVariables(d.dropBlock())
 	d.finish([]string{labels}, "a")
 }
@@ -76,8 +76,8 @@ func includesAreMissing(d *drill) {
 }
 
 func exportIsIncomplete(d *drill) {
-	save := "rm -rf saved\n" + d.block("restore.md#1", "restore-save.sql")
-	check := d.block("restore.md#7", "restore-check.sql")
+	save := "rm -rf saved\n" + d.block("restore-save.sql")
+	check := d.block("restore-check.sql")
 	d.deliver(labels, rightLabel, "a")
 
 	d.fail(save, "invalid input syntax")
@@ -96,5 +96,5 @@ func exportIsIncomplete(d *drill) {
 
 func returnedMessageIsCounted(d *drill) {
 	d.exec("insert into idempotency_produced_message values ('" + labels + "', 'a', 0, '', '{}', '')")
-	require.Equal(d.t, "1\n", d.runBlock(recoverStep(5), "idempotency_produced_message"))
+	require.Equal(d.t, "1\n", d.runBlock(countReturned))
 }

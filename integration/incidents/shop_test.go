@@ -32,12 +32,15 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
+
+const scriptsDir = "../../docs/recovery"
 
 // shop is all that surrounds the service: its database, its topics, the payment provider and the tools of the person on call.
 type shop struct {
@@ -293,40 +296,55 @@ func (s *shop) requireShown(query string, args, patterns []string) string {
 	return out
 }
 
-// runBlock runs the first shell block of a guide that contains the text, confirms its question, and returns its output.
-func (s *shop) runBlock(guide, text string, variables ...string) string {
+// runBlock runs the manual's shell block that contains the text, confirms its question, and returns its output.
+func (s *shop) runBlock(text string, variables ...string) string {
 	s.t.Helper()
-	out, err := s.shell(s.block(guide, text), "yes", variables...)
+	return s.confirm(s.block(text), variables...)
+}
+
+// runUsage is [shop.runBlock] for a command in a script's opening comment.
+func (s *shop) runUsage(text string, variables ...string) string {
+	s.t.Helper()
+	return s.confirm(s.usage(text), variables...)
+}
+
+// confirm runs a block that must succeed, and answers yes to its question.
+func (s *shop) confirm(block string, variables ...string) string {
+	s.t.Helper()
+	out, err := s.shell(block, "yes", variables...)
 	require.NoError(s.t, err, out)
 	return out
 }
 
-// block returns the first shell block of a guide that contains the text.
-func (s *shop) block(guide, text string) string {
+// block returns the manual's shell block that contains the text.
+func (s *shop) block(text string) string {
 	s.t.Helper()
-	return find(s.t, "```sh\n([^`]*"+text+"[^`]*)```", s.page(guide))
+	return manualtest.Block(s.t, "sh", text)
 }
 
-// page returns the text of a guide. With a name like "reprocess.md#5", it returns only that step.
-func (s *shop) page(guide string) string {
-	s.t.Helper()
-	file, step, hasStep := strings.Cut(guide, "#")
-	text := string(must(os.ReadFile("../../docs/guides/" + file)))
-	if !hasStep {
-		return text
-	}
+// indentedComment matches an example in a script's comment. The lists there are indented less.
+var indentedComment = regexp.MustCompile(`(?m)^--\n((?:--    .*\n)+)`)
 
-	_, text, found := strings.Cut(text, "\n## "+step+". ")
-	require.True(s.t, found, "%s has no step %s", file, step)
-	text, _, _ = strings.Cut(text, "\n## ")
-	return text
+// usage returns the one example that contains the text, from the opening comments of all scripts.
+func (s *shop) usage(text string) string {
+	s.t.Helper()
+	var found []string
+	for _, name := range must(filepath.Glob(filepath.Join(scriptsDir, "*.sql"))) {
+		for _, match := range indentedComment.FindAllStringSubmatch(string(must(os.ReadFile(name))), -1) {
+			if strings.Contains(match[1], text) {
+				found = append(found, strings.ReplaceAll(match[1], "--    ", ""))
+			}
+		}
+	}
+	require.Len(s.t, found, 1, "the scripts' examples with %q", text)
+	return found[0]
 }
 
 // copyScripts returns a working directory that holds the runbooks' scripts.
 func copyScripts(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	require.NoError(t, os.CopyFS(dir, os.DirFS("../../docs/recovery")))
+	require.NoError(t, os.CopyFS(dir, os.DirFS(scriptsDir)))
 	return dir
 }
 

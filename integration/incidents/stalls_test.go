@@ -4,13 +4,13 @@ import (
 	"context"
 	"fmt"
 	"net/url"
-	"os"
 	"strings"
 	"syscall"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
@@ -166,7 +166,7 @@ func schemaIsAdded(s *shop) {
 
 // goBack copies the new claims with the statement of the manual, in which the person has replaced the names. Then each event arrives again.
 func goBack(s *shop, edits ...*strings.Replacer) {
-	statement := find(s.t, "```sql\n(insert into public.idempotency_claim[^`]*)```", string(must(os.ReadFile("../../docs/troubleshooting.md"))))
+	statement := manualtest.Block(s.t, "sql", "insert into public.idempotency_claim")
 	for _, edit := range edits {
 		s.exec(edit.Replace(statement))
 	}
@@ -190,7 +190,7 @@ func tablesAreDropped(s *shop) {
 	s.requireStatus("No processed events were found")
 	require.Len(s.t, s.log.WithoutClaims().With("created an empty table of claims", "redelivered events will be processed again"), 1)
 	s.stop(syscall.SIGTERM)
-	s.runBlock("restore.md", "pg_restore")
+	s.runBlock(restoreBackup)
 	goBack(s)
 }
 
