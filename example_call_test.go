@@ -54,6 +54,42 @@ func ExampleCall_Once() {
 	// order-confirmed gets charge 1
 }
 
+// A decorator inside the handler sees ErrCallPending on the first run. That isn't a failure, so the decorator passes it
+// on without reporting it.
+func ExampleCall_Once_loggingErrors() {
+	logFailures := func(next message.HandlerFunc) message.HandlerFunc {
+		return func(msg *message.Message) ([]*message.Message, error) {
+			produced, err := next(msg)
+			if err != nil && !errors.Is(err, idempotency.ErrCallPending) {
+				fmt.Println("handler failed:", err)
+			}
+			return produced, err
+		}
+	}
+
+	email := idempotency.Call[string, bool]{
+		Name: "shipping.email",
+		Do: func(_ context.Context, _, orderID string) (bool, error) {
+			fmt.Println("sending the email for", orderID)
+			return true, nil
+		},
+	}
+
+	idem, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithSubscriberID("shipping"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	notify := idem.Middleware(logFailures(func(msg *message.Message) ([]*message.Message, error) {
+		orderID := string(msg.Payload)
+		_, err := email.Once(msg.Context(), orderID, orderID)
+		return nil, err
+	}))
+	if _, err := notify(message.NewMessage("order-shipped", []byte("O-104"))); err != nil {
+		log.Fatal(err)
+	}
+	// Output: sending the email for O-104
+}
+
 // The provider charges the card, but its response is lost. Calling Do again could charge the card twice, so the
 // middleware waits for Timeout to expire and then uses Find to look up the charge. In a real service, enable parking
 // so that other events can continue in the meantime.
