@@ -164,7 +164,7 @@ func (t *crashTest) logLeftOutHandlers() {
 // logUnprocessedEvents logs the events that left no claim or failed for good. They don't fail the
 // test, because the user may be delivering a duplicate or a bad event on purpose.
 func (t *crashTest) logUnprocessedEvents() {
-	reason := "the event was skipped as a duplicate, parked or dead-lettered"
+	reason := "the event was skipped as a duplicate, parked or dead-lettered, so check its event ID and payload"
 	if errs := t.baseline.allErrors(); len(errs) > 0 {
 		reason += fmt.Sprintf("; errors from all events in this test: %q", errs)
 	}

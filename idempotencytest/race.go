@@ -17,7 +17,7 @@ const (
 		"allow at least two database connections and two concurrent events"
 	reasonOneNotProcessed = "one of the two events wasn't processed; check your service's log"
 	reasonSecondStalled   = "the second event neither finished nor blocked on a database lock in time; " +
-		"if the handler waits on a mutex, lock rows instead"
+		"if the handler waits on a mutex, lock rows instead; otherwise, the machine may be overloaded, so rerun the test"
 	reasonOppositeOrderFails = "the two events fail when their order is reversed; check your service's log"
 )
 
@@ -29,7 +29,7 @@ const reasonSameEventID = "Run couldn't give the copy a different event ID; " +
 // from [Service.RaceWith].
 func (t *crashTest) testRaces(raceEvents []*message.Message) *finding {
 	if t.db.HasSingleWriter() {
-		t.logNotTried("concurrent events", "SQLite allows only one writer at a time")
+		t.logNotTried("concurrent events", "SQLite allows only one writer at a time, so events can't interleave and you can ignore this")
 		return nil
 	}
 

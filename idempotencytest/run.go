@@ -43,10 +43,9 @@ const (
 // first call, so insert fixtures only once, for example with a [sync.Once].
 //
 // A scenario that Run can't set up doesn't fail the test, so check the output of go test -v for
-// "not tried". The [crash test reference] explains those lines and lists the bugs Run can't find.
-// For a full example, see the [testing guide].
+// "not tried". The package comment lists the scenarios and the bugs that Run can't find, and the
+// [testing guide] has a full example.
 //
-// [crash test reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/testing.md
 // [testing guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/testing.md
 func Run(tb testing.TB, server string, start func(s *Service) *message.Router, events ...*message.Message) {
 	tb.Helper()
