@@ -17,8 +17,9 @@ import (
 
 type handleFunc = func(ctx context.Context, eventID string) error
 
-// What does a new event cost, beside a table of one's own and a transaction without any claim? All three use the same driver, and run
-// behind a router without a broker.
+// What does a new event cost, beside a table of one's own and a transaction without any claim? All
+// three use the same driver, and run behind a router without a broker. On MariaDB, they all use
+// interpolateParams=true.
 func BenchmarkCost(b *testing.B) {
 	for _, c := range []struct {
 		conns, events int

@@ -31,7 +31,12 @@ const (
 )
 
 // What do a million delayed messages cost while they wait, and when they all fall due at once? Each
-// measurement lasts a second per turn, so the million aren't drained to the end.
+// measurement lasts a second per turn, so the million aren't drained to the end, and a burst's
+// figures describe its beginning.
+//
+// One instance handles 20 events per second and publishes an immediate message for each. Its latency
+// is the time from the event's arrival until it's handed to the broker's publisher. The delayed
+// messages have 200-byte payloads and 1,000 ordering keys, and the broker is simulated.
 func BenchmarkDelays(b *testing.B) {
 	if !isLong() {
 		b.Skip("takes minutes; set IDEMPOTENCY_TEST_LONG=1")

@@ -28,6 +28,10 @@ const largeScale = 10
 //   - statements are counted at the driver, and include BEGIN, COMMIT and a running service's polls.
 //   - rows-read and buffers come from the server, if it tells.
 //   - peak-MB is explained at [peakMemory].
+//
+// To try other inputs, change the seed:
+//
+//	IDEMPOTENCY_TEST_LONG=1 go test ./integration/bench -run '^$' -bench Interfaces -benchtime=1x -timeout 1h -seed=20270108
 func BenchmarkInterfaces(b *testing.B) {
 	if !isLong() {
 		b.Skip("takes ten minutes; set IDEMPOTENCY_TEST_LONG=1")

@@ -26,7 +26,16 @@ import (
 
 // How long does a message take from its handler's commit to the broker's publisher, and what does
 // that cost? Events arrive at random times, and the broker responds instantly. The CPU time and
-// round trips include the handler's transaction.
+// round trips include the handler's transaction, and the CPU time is that of the service and the
+// database together, with the idle polls in between. Each event publishes a 200-byte message.
+//
+// A measurement lasts 30 seconds at the two lower rates. At the higher rates it lasts 5 seconds, and
+// the manual quotes the median of three runs, with the default ordering. The CPU times can vary by a
+// third between runs, and the medians at the highest rate by a few milliseconds.
+//
+// The outbox deletes each batch before it waits for the next one, so that a crash rarely leaves a
+// lease behind. That takes an extra transaction. The lease is free between batches, so several
+// instances send smaller batches sooner than a single one does.
 func BenchmarkOutboxLatency(b *testing.B) {
 	// A log line would break the line of results.
 	logtest.Default()

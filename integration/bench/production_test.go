@@ -22,6 +22,11 @@ import (
 // What does an event cost with everything that docs/guides/production.md recommends, compared with
 // a hand-written inbox and outbox? The handler inserts a row and publishes a message of 1 KiB, and
 // a turn lasts until all of its messages have been forwarded.
+//
+// Metrics, retention, pausing, parking and the outbox are all enabled, without outbox.WithKey. Eight
+// events are in flight, and there's no broker. MariaDB runs with multiStatements=true at Read
+// Committed. The manual quotes the median of nine paired rounds, in which the difference in CPU time
+// between the two PostgreSQL stores is within the noise.
 func BenchmarkProduction(b *testing.B) {
 	const events = 1000
 
