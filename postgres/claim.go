@@ -12,9 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
 )
 
-// Claim implements [idempotency.Store]. It sends BEGIN and the insert in a single [round trip].
-//
-// [round trip]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#round-trips
+// Claim implements [idempotency.Store]. It sends BEGIN and the insert in a single round trip.
 func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
 	t, err := s.acquireTx(ctx, c.Key)
 	if err != nil {

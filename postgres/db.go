@@ -48,10 +48,10 @@ var (
 // DB refuses it and the attempt fails. It can't recognize one that comes from another goroutine. To
 // bypass the transaction on purpose, use the real pool or set [idempotency.WithUnprotectedWrites].
 //
-// The manual lists the other [differences from a pool] and explains [when errors surface].
+// If DB refuses a statement or transaction, the attempt fails even if the handler swallows the
+// error. The manual and the package comment list the other [differences from a pool].
 //
-// [differences from a pool]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/limits.md#storedb
-// [when errors surface]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#when-storedb-reports-errors
+// [differences from a pool]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/one-transaction.md#differences-from-a-pool
 type DB struct {
 	pool *pgxpool.Pool
 }

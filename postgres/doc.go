@@ -18,24 +18,64 @@
 // statements while looping over rows.
 //
 // The transaction uses the pool's isolation level by default (see [WithIsolation]). Any failed
-// statement aborts it, so if your handler needs to carry on after an error, run that statement in a
-// savepoint from [DB.Begin]. Change settings with SET LOCAL rather than SET, or they'll leak to the
-// next handler on that connection.
+// statement aborts it, so if your handler needs to carry on after an error, use
+// [WithStatementRollback] or run that statement in a savepoint from [DB.Begin]. Change settings
+// with SET LOCAL rather than SET, or they'll leak to the next handler on that connection.
+//
+// # Transactions inside a handler
+//
+// A transaction that a handler begins on [DB] is a savepoint. The manual covers the main
+// [differences from a pool], and these are the rarer ones:
+//
+//   - Begin and Commit don't always contact the database, so they can return nil on a lost
+//     connection. The error surfaces on the next statement or when the event commits, and the
+//     handler is retried.
+//   - The event fails if the handler leaves a transaction open that has written anything.
+//   - COMMIT and ROLLBACK are refused as SQL statements, and BEGIN is ignored. To set an isolation
+//     level, use [WithIsolation] rather than SQL.
+//   - A batch that uses Batch.BeginTx returns an error. Call [DB.BeginTx] instead, and send the
+//     batch on that transaction.
+//   - A temporary table's ON COMMIT action runs, and SET LOCAL ends, only when the event commits.
+//   - A read-only transaction doesn't reject a SELECT that has side effects.
+//
+// When a handler fails, the store releases any session-level advisory locks that it left behind.
+//
+// # Custom codecs
+//
+// Inside a handler, results are decoded with the types that you've registered on the connection,
+// and you can scan them from several goroutines. The goroutines take turns with any codec that
+// isn't one of pgx's own, so such a codec must not run a query on [DB], or it will wait for itself.
+// That includes any method of the destination that the codec's own scan plan calls. A sql.Scanner
+// that pgx calls with the decoded value can run queries.
+//
+// Close your rows before the handler returns. Open rows may still need the connection's types, in
+// which case the store closes the connection instead of reusing it.
+//
+// # Round trips
+//
+// The store sends BEGIN, the claim and parking's check together, so a new event takes no more round
+// trips than a plain transaction. A duplicate takes two. If you trace queries with a pgx Tracer,
+// make sure it implements [pgx.BatchTracer], or it will miss the statements that the store sends in
+// batches.
 //
 // # Running in production
 //
-// Each message in flight uses a connection until it commits, so [size the pool] for one connection
-// per concurrent message, plus a spare. Behind PgBouncer in transaction mode, add
-// default_query_exec_mode=cache_describe to the connection string.
+// Each message in flight uses a connection until it commits, so [size the pool] for your
+// concurrency. The store always leaves one connection free for other code. Behind PgBouncer in
+// transaction mode, add default_query_exec_mode=cache_describe to the connection string.
 //
-// Promoting an asynchronous standby loses the latest commits, and the broker won't redeliver their
-// events. If you can't accept that, [use synchronous replication].
+// # Durability
 //
-// The [store reference] covers connection pool warnings, the search path, session settings and
-// durability.
+// The broker won't redeliver an acked message, so the store always commits with synchronous_commit
+// enabled, even if your handler has turned it off.
+//
+// Promoting an asynchronous standby still loses the latest commits. If you can't accept that,
+// [use synchronous replication]. A duplicate then isn't acked until the original claim has reached
+// the standbys. The store waits for them by writing an empty message to the write-ahead log, so
+// tools that read the log may see messages with the prefix "idempotency".
 //
 // [privileges]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/tables.md#privileges
+// [differences from a pool]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/one-transaction.md#differences-from-a-pool
 // [size the pool]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/stores.md#connection-pool-size
 // [use synchronous replication]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/stores.md#failover-and-replication
-// [store reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md
 package postgres

@@ -15,9 +15,7 @@ import (
 )
 
 // Claim implements [idempotency.Store]. With pgx, or MySQL with multiStatements=true, it sends
-// BEGIN and the insert in a single [round trip].
-//
-// [round trip]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#round-trips
+// BEGIN and the insert in a single round trip.
 func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
 	if err := s.checkShardKey(c.EventID); err != nil {
 		return nil, nil, fmt.Errorf("sqlstore: claim: %w", err)

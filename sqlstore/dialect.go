@@ -13,7 +13,8 @@ type Dialect struct {
 // and bun's pgdriver, and uses the same tables as package postgres.
 //
 // If you use bun, prefer pgx, because pgdriver times out statements after 10 seconds by default.
-// Using the outbox with pgdriver requires pgdriver 1.3 or later.
+// Using the outbox with pgdriver requires pgdriver 1.3 or later. With 1.2.3, the outbox fails at
+// startup with "custom IsolationLevel is not supported".
 func PostgreSQL() Dialect {
 	return Dialect{tables: tables.PostgreSQL{}}
 }

@@ -8,5 +8,5 @@
 // the event's transaction. Each transaction that such code begins becomes a [Savepoint]. That
 // emulation isn't perfect, so the event also watches for results that would have been different on
 // a pool, and then fails or restarts the attempt. The remaining differences are listed in
-// docs/limits.md#storedb.
+// docs/guides/one-transaction.md#differences-from-a-pool and in the stores' package comments.
 package handlertx

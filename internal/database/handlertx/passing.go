@@ -76,7 +76,7 @@ func (e *EventTx) checkPassingFaultLocked() error {
 	}
 
 	failure := fmt.Errorf("with WithStatementRollback, an error that may be temporary fails the attempt "+
-		"even if the handler recovers (see docs/reference/stores.md#statement-rollback): %w", err)
+		"even if the handler recovers (see docs/guides/one-transaction.md#ignoring-sql-errors): %w", err)
 
 	// Waiting doesn't help with these two, so they use up the handler's own retries, unless the
 	// error of the COPY's source says otherwise.

@@ -1,8 +1,6 @@
 package migrations_test
 
 import (
-	"os"
-	"regexp"
 	"testing"
 	"time"
 
@@ -13,6 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/postgres"
@@ -22,9 +21,7 @@ import (
 // The role has only the documented privileges.
 func TestManualKeepsDelaysWorkingOnANewServer(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../../docs/tables.md")
-	require.NoError(t, err)
-	updateSequence := regexp.MustCompile("select setval.*_delayed[^`]*").FindString(string(page))
+	updateSequence := manualtest.Block(t, "sql", "setval", "idempotency_outbox_delayed")
 	s := newStandIn(t, `insert into idempotency_outbox_delayed
 		values (1, now(), '{"destination_topic": "reminders", "uuid": "R-1"}');`+updateSequence)
 

@@ -36,7 +36,7 @@ func pinSchema(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table,
 			"idempotency: a missing schema of the search path will hide the table once it exists; "+
 				"if the skipped schema is created, the library will look for its tables there instead, "+
 				"so pass the table's current schema to WithSchema, or the tenant's own if you have a schema per tenant "+
-				"(see docs/reference/stores.md#schema-and-search-path)")
+				"(see docs/tables.md#schema-and-search-path)")
 		log.ErrorContext(ctx, msg, "err", err)
 		return nil
 	}
