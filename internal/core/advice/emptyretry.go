@@ -25,7 +25,8 @@ func (l *Listener) Ended(info event.Info, writes event.Writes, isCommitted bool)
 		l.logger.Info("idempotency: retry committed without a statement, "+
 			"although the failed attempt wrote to the database; "+
 			"if in-memory state such as a cache or throttle made the retry skip its work, those writes are lost; "+
-			"update such state in AfterCommit (see docs/troubleshooting.md#unprotected-writes)", info.Fields())
+			"update such state in AfterCommit, then run idempotency forget and resend the event "+
+			"(see docs/guides/side-effects.md#state-in-memory-or-redis)", info.Fields())
 	}
 }
 

@@ -98,7 +98,8 @@ func redeliveryHint(err error) string {
 	// A PoisonQueue can fail unnoticed, because the router doesn't log the error of a publisher
 	// whose context was canceled.
 	return "the event keeps coming back; add parking or a PoisonQueue, or if you already have a PoisonQueue, " +
-		"make sure it's added after the Timeout middleware and its publisher is working"
+		"make sure it's added after the Timeout middleware and its publisher is working " +
+		"(see docs/troubleshooting.md#a-queue-or-partition-is-blocked)"
 }
 
 // logLost reports an unprocessed event that the broker won't redeliver.

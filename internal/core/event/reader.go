@@ -110,7 +110,8 @@ func (r *Reader) CheckAge(msg *message.Message, eventID string, parkedFor time.D
 
 	age := time.Since(happenedAt)
 	if age-parkedFor > *r.Horizon {
-		return fmt.Errorf("%w: it happened %v ago, but the limit is %v",
+		return fmt.Errorf("%w: it happened %v ago, but the limit is %v; "+
+			"its claim may have been deleted, so check your own data to see whether it was processed",
 			fault.ErrTooOld, age.Round(time.Second), *r.Horizon)
 	}
 	return nil
