@@ -65,7 +65,7 @@ func (r *reader) unregister() {
 
 // competesWith reports whether other is still running and takes events away from r. Readers with
 // the same subscriber ID don't count, since they're either instances of one handler or both
-// unprotected.
+// unprotected. That also hides two such handlers that use different databases.
 func (r *reader) competesWith(other *reader) bool {
 	return other.source == r.source && other.SubscriberID != r.SubscriberID && other.ctxErr() == nil
 }

@@ -17,6 +17,9 @@ import (
 // A GoChannel drops a message that has no subscriber and still reports success, after which we'd
 // delete the stored copy. Its subscribers are usually handlers on the same router, so its success
 // only counts between the router's startup and the beginning of its shutdown.
+//
+// A publisher that sends only some messages to a GoChannel counts as a GoChannel, so a real
+// broker's consumers can also get a second copy of a message that's returned during a shutdown.
 type goChannelGuard struct {
 	message.Publisher
 
