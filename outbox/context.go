@@ -29,6 +29,9 @@ type txKey struct{}
 //
 // You're responsible for committing tx. Once you do, the outbox picks up the messages on its next
 // poll.
+//
+// If a protected handler begins tx on the real pool and a message can't be stored in it, the
+// attempt fails unless the handler goes on to publish the same topic and payload successfully.
 func InTx(ctx context.Context, tx any) context.Context {
 	ctx = handlerctx.WithScope(ctx, handlerctx.UserTx)
 	return context.WithValue(ctx, txKey{}, tx)
@@ -41,6 +44,9 @@ func InTx(ctx context.Context, tx any) context.Context {
 // Each message is stored on the same shard as its transaction, and a Vitess sequence keeps messages
 // in order, even across a shard split. Publishing needs that shard and the sequence to be
 // available. Forwarding pauses while any shard is down.
+//
+// Use one shard key for the whole transaction. Shards commit one after another, so messages on
+// different shards can go out in the wrong order.
 func OnShard(ctx context.Context, key string) context.Context {
 	return dialect.WithShardKey(ctx, key)
 }

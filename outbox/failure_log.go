@@ -31,7 +31,7 @@ const (
 // writeFailure continues the sentence with the command that discards it.
 const (
 	databaseFailureText = "outbox cannot use its table, so this instance isn't forwarding messages; " +
-		"fix the logged database error"
+		"fix the logged database error, such as an outage or a revoked privilege; nothing is lost"
 
 	delayedFailureText = "outbox cannot use its table of delayed messages, so those messages will be sent late; " +
 		"fix the logged database error"
@@ -39,7 +39,8 @@ const (
 	rejectedDelayText = "the outbox table rejects some delayed messages, " +
 		"so later messages are being sent ahead of them; " +
 		"change the outbox table to accept the rejected messages, " +
-		"or delete them from the delayed messages table (see docs/reference/outbox.md#rejected-delayed-messages)"
+		"or delete them from the delayed messages table; " +
+		"the logged error names their rows, so save a copy with SELECT before you delete them"
 
 	sequentialFailureText = "outbox cannot publish its next message, " +
 		"and later messages on every topic will be blocked until that message is sent; " +

@@ -24,8 +24,9 @@ const (
 var errMovable = errors.New("the message can be moved")
 
 // mover moves batches of due messages to the outbox. The outbox table may reject a message that the
-// delayed table accepted, for example because of a constraint that the user has added. Such a message
-// stays where it is, so that it shows up as overdue, and the others pass it.
+// delayed table accepted, for example because of a constraint that the user has added, or a NUL in
+// the metadata if the payload column is jsonb. Such a message stays where it is, so that it shows up
+// as overdue, and the others pass it.
 type mover struct {
 	outbox *Outbox
 

@@ -21,26 +21,34 @@
 //	idem.Install(router)
 //
 // In your handler, get the transaction from [idempotency.TxFromContext], or call DB on the store
-// for the event's shard.
+// for the event's shard. [Store.Shard] returns an interface, so that takes a type assertion, as in
+// shard.(*postgres.Store).DB().
 //
 // Parking isn't supported, and batch handlers get one event at a time. This package never moves
 // data between databases, so follow the [guide] if you need to move a tenant.
 //
 // # Database outages
 //
-// When a shard is down, the middleware holds that shard's events until it recovers, which can
-// [delay other tenants]. It also holds events for unknown shards, in case your next deployment adds
-// them. Use [NewLazy] if your service needs to start while a database is down.
+// When a shard is down, the middleware holds that shard's events until it recovers. It also holds
+// events for unknown shards, in case your next deployment adds them. Use [NewLazy] if your service
+// needs to start while a database is down.
 //
-// # Pausing a handler
+// Held events can delay other tenants. kafkamessage.Parallel and amqpmessage.ParallelByKey keep
+// processing the other shards' events, but only until the held ones fill the subscriber's buffer. A
+// held event doesn't use up the subscriber's concurrency limit, unless its handler was already
+// running when the shard went down.
 //
-// A pause applies to every tenant and is stored in every database. Pass this store to the web UI or
-// operator.Run and pause from there, since the CLI connects to only one database. With
+// The web UI and metrics add up activity across all shards, so a handler isn't flagged as quiet if
+// only one shard stalls.
+//
+// # Pausing and repairs
+//
+// The CLI connects to only one database, so pass this store to the web UI or operator.Run to work
+// on all tenants. A pause applies to every tenant and is stored in every database. With
 // [idempotency.WithPause], the service opens all its shards at startup.
 //
 // If a database is down, pausing or resuming updates the others and returns an error. Repeat the
 // operation once that database recovers, or a pause left in it will stop the handler again.
 //
-// [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/shards.md
-// [delay other tenants]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#shard-outages
+// [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/sharding.md#one-database-per-tenant
 package shards

@@ -17,7 +17,8 @@ import (
 // SQLite, and the outbox needs some room to adjust a time to the database's clock.
 const maxYear = 9998
 
-// Delay is a message's delay. The zero value stands for no delay.
+// Delay is a message's delay. The zero value stands for no delay, so an empty value in the metadata
+// counts as not set.
 type Delay compat.Delay
 
 // Of returns the delay in a message's metadata or context.
@@ -116,18 +117,20 @@ func (d Delay) DueAt() (time.Time, error) {
 
 	if d.Until == "" {
 		return time.Time{}, fmt.Errorf("the due time in metadata %q is missing; "+
-			"set it with delay.Message or delay.WithContext", delay.DelayedUntilKey)
+			"set it with delay.Message or delay.WithContext, "+
+			"and check whether the handler copies delay metadata from an incoming message", delay.DelayedUntilKey)
 	}
 
 	until, err := time.Parse(time.RFC3339, d.Until)
 	if err != nil {
 		return time.Time{}, fmt.Errorf("can't read the due time %.64q in metadata %q; "+
 			"use RFC 3339 format (such as 2030-01-31T12:00:00Z) with a year no later than %d, "+
-			"or set the delay with delay.Message",
+			"or set the delay with delay.Message; check whether the handler copies this metadata from an incoming message",
 			d.Until, delay.DelayedUntilKey, maxYear)
 	}
 	if until.Year() > maxYear {
-		return time.Time{}, fmt.Errorf("can't store the due time %.64q; the year must be %d or earlier",
+		return time.Time{}, fmt.Errorf("can't store the due time %.64q; the year must be %d or earlier; "+
+			"if the date means never, don't publish the message",
 			d.Until, maxYear)
 	}
 

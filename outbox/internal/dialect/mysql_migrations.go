@@ -53,8 +53,8 @@ func migrateMySQL(ctx context.Context, db *sql.DB, cfg Config) error {
 	if err != nil {
 		const text = "idempotency: outbox postponed an optional upgrade of its table, " +
 			"so MySQL may be unable to restore a mariadb-dump backup of that table; " +
-			"run outbox.Migrate again later, or run the logged statement yourself " +
-			"(see docs/reference/outbox.md#mysql-and-mariadb)"
+			"run outbox.Migrate again later, or run the logged statement yourself, " +
+			"which blocks publishing while it copies the table; until then, take backups with mysqldump"
 		cfg.log().WarnContext(ctx, text, "statement", m.expand(mySQLConvertSizeColumn), "err", err)
 	}
 	return nil

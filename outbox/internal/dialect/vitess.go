@@ -23,7 +23,8 @@ const (
 )
 
 var errDelaysOnVitess = fmt.Errorf("%w: WithDelays doesn't work on Vitess, with or without shard keys, "+
-	"because the outbox can't move messages between tables atomically there; remove the option", idempotency.ErrSetup)
+	"because the outbox can't move messages between tables atomically there; remove the option, "+
+	"along with any code that sets delays", idempotency.ErrSetup)
 
 // vitess is the [Dialect] for MySQL behind vtgate, the Vitess proxy. Transactions aren't atomic
 // across shards, so the forwarder's statements run in autocommit mode, and begin, commit and

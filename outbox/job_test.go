@@ -1,0 +1,51 @@
+package outbox_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+)
+
+// jobBroker stands for the publisher of a broker.
+type jobBroker func(messages int) error
+
+func (f jobBroker) Publish(_ string, messages ...*message.Message) error { return f(len(messages)) }
+func (jobBroker) Close() error                                           { return nil }
+
+// The broker is so far away that Shutdown alone would leave most messages behind.
+func TestJobSucceedsOnlyIfItsMessagesHaveLeft(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		const orders = 100
+		s := setup(t)
+		ctx, giveUp := context.WithCancel(t.Context())
+		defer giveUp()
+		down := jobBroker(func(int) error { return errors.New("the broker is down") })
+		var sent atomic.Int64
+		far := jobBroker(func(messages int) error {
+			time.Sleep(time.Duration(messages) * 70 * time.Millisecond)
+			sent.Add(int64(messages))
+			return nil
+		})
+
+		err := runJob(ctx, s.db, down, func(message.Publisher) error {
+			s.publish(t, slices.Repeat([]string{"O-104"}, orders)...)
+			giveUp()
+			return nil
+		}, outbox.WithSchema(s.schema))
+		require.ErrorContains(t, err, "messages may stay in the outbox")
+
+		noWork := func(message.Publisher) error { return nil }
+		require.NoError(t, runJob(t.Context(), s.db, far, noWork, outbox.WithSchema(s.schema)))
+		require.EqualValues(t, orders, sent.Load())
+	})
+}
