@@ -70,7 +70,34 @@ var table = program{
 			summary: "show what needs attention and each handler's recent activity",
 			details: `Show what needs attention, such as failed and parked events, uncertain calls and stuck outboxes,
 followed by each handler's recent activity. The command fails only if some of the data can't be
-read.`,
+read.
+
+The text shows the first 20 entries of each list. With --json, you get up to 1,000 groups of parked
+events and about 10,000 entries of each other list. IsIncomplete is set if something couldn't be
+read or counted, and Problems has a count for each Kind and Name:
+
+  parked-stuck          parked events that won't be retried automatically
+  parked-many           at least 5 failed events, with over 10% of the handler's traffic parked
+  parked-long           events whose error has kept one of them parked for 30 minutes
+  parked-unserved       parked events whose handler hasn't been running for a minute
+  parking-full          a message that couldn't be parked in the last minute
+  failed                failed events that aren't parked, until they're processed or expire
+  final-failures        a flood of events ended by OnFinalFailure, for up to a day (see Floods)
+  uncertain-call        calls that have had no response for 5 minutes
+  unpublished           messages that a handler returned 20 minutes ago, still unpublished
+  outbox                an outbox that's blocked for a minute, or otherwise 5 minutes late
+  set-aside             set-aside messages, until you resend or discard them
+  pause                 a pause that has lasted an hour, or that an instance is ignoring
+  quiet                 a busy handler that has been unusually idle for 10 minutes
+  database-unreachable  no response from the database (the standalone CLI prints only an error)
+
+Once an outbox's oldest message has waited for a minute, its entry under Outboxes has a Cause:
+failing, hung, corrupt, stopped or backlog. Failure has the broker's error, if the service could
+save it. A very slow outbox can show as stopped or hung. HasOverdue is set if a delayed message is 5
+minutes late.
+
+On MySQL and MariaDB, grant SELECT on each outbox's _delayed table, or its messages are left out
+without a warning.`,
 			example: "status",
 		},
 		{
@@ -78,7 +105,17 @@ read.`,
 			summary: "show which handlers processed an event, and any manual changes to it",
 			details: `Show which handlers have processed an event, along with any errors and manual changes. Given a
 call's name and operation key, show the call's request and response. Any other text is searched for
-in event IDs, operation keys and errors. With --json, only exact matches are printed.`,
+in event IDs, operation keys and errors. With --json, only exact matches are printed.
+
+The search is case-sensitive, and covers subscriber IDs, set-aside messages and the audit log too,
+but not the ordering keys of processed events. A CloudEvent's ID is its source and id, separated by
+a space.
+
+With --json, each entry has a Kind, and any manual changes under Changes. A processed entry has its
+fields at the top level, while a discarded, failed, parked or call entry has them under Discarded,
+Failed, Parked or Call. A final failure is a failed entry with IsFinalFailure set. It has its
+claim's fields at the top level too, so always check Kind. An event that's left only in the audit
+log, as it is after forget, has no entry.`,
 			example: "event order-placed/O-104",
 		},
 		{
@@ -94,7 +131,9 @@ in event IDs, operation keys and errors. With --json, only exact matches are pri
 			usage: "parked ID", flags: "--json --no-payloads", Run: Operator.Parked,
 			summary: "show a parked event (by ID or number) and the events waiting behind it",
 			details: `Show a parked event's error and message, and the events waiting behind it. ID is the event ID or the
-parked event's number. If other events are waiting, the output includes a token for discard-key.`,
+parked event's number. If other events are waiting, the output includes a token for discard-key.
+
+The text shows the first 16 KiB of the payload, and --json prints the first 16 MiB.`,
 			example: "parked order-placed/O-104",
 		},
 		{
@@ -109,7 +148,10 @@ every event in the group, including the messages of parked events, so you can ba
 			usage: "export SUBSCRIBER", flags: "--json --no-payloads", Run: Operator.Export,
 			summary: "print all of a handler's parked events and their messages as JSON",
 			details: `Print all of a handler's parked events and their messages as JSON, with payloads in base64. Use it
-to make a backup before you discard events.`,
+to make a backup before you discard events.
+
+The output includes the events that are waiting behind others. The command fails if the subscriber
+ID is unknown or your database user can't read parked events, and so does group --json.`,
 			example: "export shipping.create-label > parked.json",
 		},
 		{
@@ -117,7 +159,10 @@ to make a backup before you discard events.`,
 			summary: "list a handler's manual changes and final failures, with their event IDs",
 			details: `List a handler's manual changes and final failures from the audit log, newest first. To list changes
 to calls and outbox messages, pass '' as the subscriber ID. The list can be long after a bulk
-discard, so use --since to leave out older entries.`,
+discard, so use --since to leave out older entries.
+
+Each record says who did what and when, and gives a parked event's position at the broker. Records
+contain no payloads, and are deleted along with old claims.`,
 			example: "changes shipping.create-label",
 		},
 		{
@@ -131,7 +176,10 @@ failed, forgotten (waiting for a redelivery), processed or discarded.`,
 			usage: "outbox OUTBOX [NUMBER]", flags: "--json --no-payloads", Run: Operator.Outbox,
 			summary: "show the first message in an outbox, or the message with this number",
 			details: `Show the first message in an outbox, or the message with the given number. OUTBOX is a name from the
-status command. With --json, print the whole message, so you can back it up.`,
+status command. With --json, print the whole message, so you can back it up.
+
+The text shows the first 16 KiB of the payload. You can't look up a delayed message until it has
+moved to the outbox, and its row number in status isn't a message number.`,
 			example: "outbox idempotency_outbox 4711",
 		},
 		{
@@ -148,7 +196,15 @@ status command. With --json, print the whole message, so you can back it up.`,
 			summary: "pause a handler on every instance that uses WithPause, and wait for it to stop",
 			details: `Pause a handler on every instance that uses WithPause, and wait for it to stop. The handler stays
 paused across restarts until you resume it. If the command fails because the handler is still
-running, the pause stays in effect.`,
+running, the pause stays in effect.
+
+The command returns once the handler has been idle for 5 seconds. It fails if an instance ignores
+the pause or events are still running after 30 seconds, and it's safe to run again. It can't see an
+instance that is shutting down, has no connection, or is idle and doesn't use WithPause.
+
+You can pause a handler before its first event, so an unknown subscriber ID gets only a warning, and
+the exit status is 0. If the ID was mistyped, the real handler keeps running. The warning has the
+command that undoes the pause.`,
 			example: "pause shipping.create-label",
 		},
 		{
@@ -161,7 +217,14 @@ running, the pause stays in effect.`,
 			usage: "forget SUBSCRIBER --since TIME", flags: "--yes", Run: Operator.ForgetSince,
 			summary: "delete a paused handler's claims from TIME onward, so you can replay those events",
 			details: `With --since, delete a paused handler's claims from TIME onward, so you can replay those events in
-order. Follow the steps in docs/guides/recover.md.`,
+order. Follow the steps in docs/guides/replay.md.
+
+The handler must be paused and idle, with no parked events. The claims of discarded and skipped
+events are kept, so a replay doesn't bring them back. If the command is interrupted, run it again to
+finish.
+
+TIME is compared with the database's clock. You can paste it from the CLI, the web UI, psql, git, or
+date in an English locale.`,
 			example: "forget shipping.create-label --since 2026-03-01T09:30:00.000Z",
 		},
 	}},
@@ -171,7 +234,11 @@ order. Follow the steps in docs/guides/recover.md.`,
 			usage: "retry SUBSCRIBER ID", flags: "--yes", Run: Operator.Change,
 			summary: "retry a parked event (by ID or number) now",
 			details: `Ask a running instance to retry a parked event now. If the retry succeeds, any events waiting behind
-it are processed next. ID is the event ID or the parked event's number.`,
+it are processed next. ID is the event ID or the parked event's number.
+
+If ID matches several parked events, the command changes nothing and lists their numbers. Write +17
+to match only number 17. With --yes, an ambiguous 17 is taken as the number, since retrying the
+wrong event loses no data.`,
 			example: "retry shipping.create-label order-placed/O-104",
 		},
 		{
@@ -194,7 +261,10 @@ need to fix its data first.`,
 			summary: "run a parked event before the events that it's waiting behind",
 			details: `Move a parked event ahead of the others with its ordering key, and ask a running instance to run it.
 If it succeeds, the others follow in their current order, even if they had run out of retries. If
-it fails, they wait behind it. ID is the event ID or the parked event's number.`,
+it fails, they wait behind it. ID is the event ID or the parked event's number.
+
+To undo the move, run the command on the event that used to be first. If ID matches several parked
+events, the command changes nothing and lists their numbers. Write +17 to match only number 17.`,
 			example: "run-first shipping.create-label order-placed/O-104",
 		},
 		{
@@ -205,7 +275,15 @@ sees the new payload. ID is the event ID or the parked event's number. To read f
 pass - as FILE and add --yes.
 
 A text file can be UTF-8, or UTF-16 with a byte order mark, and is saved as UTF-8 without the mark.
-A binary payload is saved byte for byte.`,
+A binary payload is saved byte for byte.
+
+If the old payload was valid JSON, the new one has to be too, and any change to its line endings or
+final newline is undone. In other text, such a change could be deliberate, so it's refused. Pass
+--exact to skip these checks.
+
+The retry waits for any earlier parked event with the same ordering key. A redelivery of the
+original is skipped as a duplicate. If ID matches several parked events, the command changes nothing
+and lists their numbers. Write +17 to match only number 17.`,
 			example: "correct shipping.create-label order-placed/O-104 fixed.json",
 		},
 		{
@@ -213,7 +291,10 @@ A binary payload is saved byte for byte.`,
 			summary: "delete a parked event without processing it",
 			details: `Delete a parked event without processing it, so the events waiting behind it can continue.
 Redeliveries of the event are skipped. ID is the event ID or the parked event's number. This can't
-be undone, so to keep a copy, run export first.`,
+be undone, so to keep a copy, run export first.
+
+If ID matches several parked events, the command changes nothing and lists their numbers. Write +17
+to match only number 17.`,
 			example: "discard-parked shipping.create-label order-placed/O-104",
 		},
 		{
@@ -227,7 +308,10 @@ command. This can't be undone, so to keep a copy, run group --json first.`,
 			usage: "discard-key SUBSCRIBER ID", flags: "--yes --token", Run: Operator.Change,
 			summary: "delete a parked event and every event waiting behind it",
 			details: `Delete a parked event and every event waiting behind it, without processing them. ID is the event ID
-or the parked event's number. This can't be undone, so to keep a copy, run export first.`,
+or the parked event's number. This can't be undone, so to keep a copy, run export first.
+
+If ID matches several parked events, the command changes nothing and lists their numbers. Write +17
+to match only number 17.`,
 			example: "discard-key shipping.create-label order-placed/O-104",
 		},
 	}},
@@ -237,8 +321,9 @@ or the parked event's number. This can't be undone, so to keep a copy, run expor
 			usage: "skip SUBSCRIBER ID", flags: "--yes", Run: Operator.Change,
 			summary: "never process an event, such as one that crashes or hangs your service",
 			details: `Skip an event that keeps failing, or that crashes or hangs your service. Its future deliveries are
-acked without running the handler. If a hung handler has the event locked, the command waits for you
-to restart that instance. To process the event later, run forget and resend it.`,
+acked without running the handler. If a hung handler has the event locked, the command waits up to
+5 minutes for you to restart that instance. To process the event later, run forget with the same
+arguments, and resend the event with the same event ID.`,
 			example: "skip shipping.create-label order-placed/O-104",
 		},
 		{
@@ -254,7 +339,7 @@ deleted.`,
 			usage: "forget SUBSCRIBER --since TIME --final-failures", flags: "--yes", Run: Operator.ForgetFinalFailures,
 			summary: "do that for every event that has failed permanently since TIME",
 			details: `With --final-failures, only the claims of events that failed permanently are deleted, and those
-events run out of order. Follow the steps in docs/guides/failures.md.`,
+events run out of order. The handler needn't be paused. Follow the steps in docs/guides/failures.md.`,
 			example: "forget shipping.create-label --since 2026-03-01T09:30:00.000Z --final-failures",
 		},
 		{
@@ -279,7 +364,11 @@ messages at the broker. GROUP is a group ID from the status command.`,
 			summary: "mark an uncertain call as executed; ANSWER is its response as JSON",
 			details: `Mark an uncertain call as executed, once you've confirmed with the provider that it went through.
 NAME and KEY are the call's name and operation key, and ANSWER is the response that the handler
-should receive, as JSON. Afterward, retry or replay the events that are waiting for the call.`,
+should receive, as JSON. Afterward, retry or replay the events that are waiting for the call.
+
+Include every field of the call's result type, because the handler gets a zero value for any that
+you leave out. The command refuses --yes if you're replacing a saved response, or if your fields
+don't match those of other calls with the same name. Confirm those changes at the prompt.`,
 			example: `executed payment.capture O-104 '{"id":"ch_1"}'`,
 		},
 		{
@@ -296,7 +385,18 @@ operation key. Afterward, retry or replay the events that are waiting for the ca
 			details: `Delete the records of the calls named NAME that have a response and are older than AGE. A call is
 made again if its operation key comes back afterward, so choose AGE as docs/tables.md describes.
 While events are unfinished, AGE is counted back from the oldest one. Without --yes, the command
-first shows how many records it would delete.`,
+first shows how many records it would delete.
+
+A call's age starts again when it's retried or you enter its response. The unfinished work that
+holds AGE back is a parked or failed event, a call without a response, a paused handler, or a resume
+or forget within AGE, in any handler that shares the tables.
+
+The command deletes nothing if a failed event has failed more than once (attempts by Watermill's
+Retry count) or a handler has too many failed events to list, so replay or dismiss those first.
+
+The service can keep running, and if the command is interrupted, you can run it again. Your database
+user needs SELECT on the library's tables, DELETE on idempotency_call and INSERT on
+idempotency_change.`,
 			example: "purge-calls payment.capture --older-than 400d",
 		},
 		{
@@ -312,7 +412,12 @@ processed. This can't be undone. To discard a parked event, use discard-parked i
 			details: `Replace a message's payload with the contents of FILE, or its topic with --to, or both. The message
 keeps its place, UUID, event ID and metadata. The status command shows the outbox's name and the
 refused message's number. FILE is read and checked as it is for the correct command, and can have up
-to 16 MiB.`,
+to 16 MiB.
+
+The old payload isn't kept, so to keep a copy, run outbox OUTBOX NUMBER --json first.
+
+With --topic, redirect all of a topic's waiting messages. If that changes their ordering key,
+because you key the outbox by topic, the new topic's own messages may go out before or between them.`,
 			example: "correct-outbox idempotency_outbox 4711 smaller.json",
 		},
 		{
@@ -324,7 +429,10 @@ to 16 MiB.`,
 			usage: "set-aside OUTBOX NUMBER", flags: "--yes", Run: Operator.Change,
 			summary: "keep a refused message for later, so that the ones behind it overtake it",
 			details: `Move a message, or all of a topic's waiting messages, to the table OUTBOX_aside. Later messages
-overtake them. They keep their numbers, and status lists them until you resend or discard them.`,
+overtake them. They keep their numbers, and status lists them until you resend or discard them.
+
+The topic's next message can block the outbox again, unless you key the outbox by topic. If the
+command is interrupted, run it again.`,
 			example: "set-aside idempotency_outbox 4711",
 		},
 		{
@@ -336,7 +444,10 @@ overtake them. They keep their numbers, and status lists them until you resend o
 			usage: "resend OUTBOX_aside NUMBER [FILE]", flags: "--to --exact --yes --no-payloads", Run: Operator.Correct,
 			summary: "put a set-aside message at the end of its outbox, corrected or not",
 			details: `Put a set-aside message, or all of a topic's, at the end of the outbox. Each keeps its UUID, event ID
-and metadata. FILE and --to correct the message as they do for correct-outbox.`,
+and metadata. FILE and --to correct the message as they do for correct-outbox.
+
+A resent message gets a new number, and --topic goes by number. So if you have to set a message
+aside again, resend it before the rest of its topic. If the command is interrupted, run it again.`,
 			example: "resend idempotency_outbox_aside 4711",
 		},
 		{
@@ -349,7 +460,27 @@ and metadata. FILE and --to correct the message as they do for correct-outbox.`,
 			summary: "delete a message that's blocking an outbox, or is set aside",
 			details: `Delete a message that's blocking an outbox, or all of a topic's waiting and delayed messages. The
 status command shows the outbox's name and the blocked message's number. This can't be undone, so to
-keep a copy, run outbox OUTBOX NUMBER --json first, or use --save with --topic.`,
+keep a copy, run outbox OUTBOX NUMBER --json first, or use --save with --topic.
+
+The writes that were committed with a message stay. For a set-aside message, pass OUTBOX_aside as
+the name.
+
+With --topic, the command counts the messages, asks, and deletes only those that it counted. It
+skips rows that it can't decode, and fails if it finds no messages. Your service can keep running,
+so messages may still go out in the meantime. Topics aren't indexed, so a large backlog takes
+minutes. If the command is interrupted, run it again, and keep the first saved file, since a second
+one won't have the messages that are already gone.
+
+--save writes a new file that only you can read, before the prompt, so you can answer no and keep
+the copy. In a container, save to a mounted volume. The file has the format of outbox --json, with
+payloads in base64. Delayed messages come first, so it isn't in delivery order. Each of those has
+its due time in DueAt and in its metadata, and keeps that time if you publish it again through an
+outbox that has WithDelays.
+
+For --topic, your database user needs SELECT and DELETE on the outbox and its _delayed table. On
+PostgreSQL, grant UPDATE on the outbox too, or a second instance may resend messages that are being
+forwarded. On MySQL and MariaDB, discarding delayed messages also takes SELECT and UPDATE on the
+outbox's _lease table.`,
 			example: "discard-outbox idempotency_outbox 4711",
 		},
 		{
@@ -375,7 +506,10 @@ It doesn't create or upgrade an outbox's tables. For those, call outbox.Migrate,
 			summary: "write migration files for golang-migrate or goose (no database needed)",
 			details: `Write the library's tables to DIR as migration files for golang-migrate or goose. DIALECT is
 postgres, mysql or sqlite. The command only adds the files that DIR doesn't have yet, and doesn't
-need a database.`,
+need a database.
+
+--delays applies to every outbox in the command, so run the command a second time for any outboxes
+that don't use delays.`,
 			example: "write-migrations postgres db/migrations --outbox",
 		},
 	}},
