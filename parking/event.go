@@ -20,6 +20,11 @@ const (
 
 	// Stuck means the event won't be retried automatically. It stays parked until you retry or
 	// discard it.
+	//
+	// A message is stuck immediately if it can't be decoded, has a missing or reused event ID, or
+	// is older than idempotency.WithReplayHorizon allows. Such a message doesn't block later
+	// ones. A retry doesn't run the subscriber's unmarshaler again, so if a message couldn't be
+	// decoded, republish it and discard the parked copy.
 	Stuck State = parked.Stuck
 
 	// Behind means the event is waiting for an earlier event with the same ordering key.
