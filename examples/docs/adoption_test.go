@@ -23,8 +23,8 @@ func TestFirstAdoptionLeavesFailureHandlingAlone(t *testing.T) {
 	r.exec("create table label (order_id text check (order_id like 'O-%'))")
 
 	before := r.sendTestEvents("O-1 O-1 O-2")
-	r.insert(beforeRepositories, r.block("install.md", "idem.Install"))
-	r.replace("db := ", r.block("install.md", "store.DB()"))
+	r.insert(beforeRepositories, r.block(firstInstall))
+	r.replace("db := ", "db := store.DB()")
 	after := r.sendTestEvents("O-1 O-2")
 
 	const failingAttempt = "calling the carrier for broken"

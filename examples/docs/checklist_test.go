@@ -13,6 +13,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 )
 
 const (
@@ -26,7 +27,7 @@ func TestPageQuotesTheProductionExample(t *testing.T) {
 	oneLine := func(code string) string { return strings.Join(strings.Fields(code), " ") }
 	// The example lets Open create the tables, and the checklist shows the alternative.
 	example := oneLine(strings.Replace(readFile(t, productionExample), "postgres.Open", "postgres.New", 1))
-	excerpts := fence.FindAllStringSubmatch(pages(t)["docs/guides/production.md"], -1)
+	excerpts := fence.FindAllStringSubmatch(manualtest.Pages(t)["docs/guides/production.md"], -1)
 
 	require.NotEmpty(t, excerpts)
 	for _, excerpt := range excerpts {

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
@@ -48,29 +49,28 @@ type literalReader struct {
 }
 
 func (r *literalReader) install() {
-	r.insert("return kafka.NewSubscriber(", r.block("kafka.md", "config.OverwriteSaramaConfig"))
-	r.commitOffsets("kafka.md", "orders")
-	r.commitOffsets("kafka.md", "prices")
+	r.insert("return kafka.NewSubscriber(", r.block("config.OverwriteSaramaConfig"))
+	r.commitOffsets("shipping", "orders")
+	r.commitOffsets("shipping", "prices")
 
-	r.insert("secondDB := ", r.block("install.md", "idem.Install"))
-	r.replace("store, err := ", r.block("orms.md", "orm.DB()"))
+	r.insert("secondDB := ", r.block(firstInstall))
+	r.replace("store, err := ", r.block("orm.DB()"))
 	r.code = strings.ReplaceAll(r.code, "if err := orm.", "if err := orm.WithContext(msg.Context()).")
 
-	registerPlugin := regexp.MustCompile(`orm\.\S*Use\(plugin\)`).FindString(pages(r.t)["docs/guides/orms.md"])
-	require.NotEmpty(r.t, registerPlugin)
+	registerPlugin := manualtest.Find(r.t, `(orm\.\S*Use\(plugin\))`)
 	r.replace("check(orm.Use(plugin))", "check("+registerPlugin+")")
 }
 
 func (r *literalReader) splitHandler() {
 	r.replace("check(countOrders(", "")
-	r.insert(beforeRun, r.block("stores.md", "secondStore"))
-	r.commitOffsets("stores.md", "orders")
+	r.insert(beforeRun, r.block("secondStore"))
+	r.commitOffsets("shipping.count-orders", "orders")
 	r.mayRetry = true
 }
 
 func (r *literalReader) addEmails() {
-	r.insert(beforeHandlers, strings.Replace(r.block("outbox.md", "outbox.OpenPublisher"), "stdlib.OpenDBFromPool(pool)", "sqlDB", 1))
-	r.code += r.block("payments.md", "func sendNotice") + r.block("payments.md", "func notify")
+	r.insert(beforeHandlers, strings.Replace(r.block("outbox.OpenPublisher", "publisher.Start(ctx, router)"), "stdlib.OpenDBFromPool(pool)", "sqlDB", 1))
+	r.code += r.block("func sendNotice") + r.block("func notify")
 	r.code += `
 		func sendEmail(_ context.Context, notice Notice) error {
 			if notice.UserID == "broken-mailbox" {
@@ -80,7 +80,7 @@ func (r *literalReader) addEmails() {
 		}
 		`
 	r.insert(beforeEndOfHandler, `if err := notify(msg.Context(), publisher, Notice{UserID: label.OrderID}); err != nil { return err }`)
-	r.insert(beforeRun, r.block("payments.md", `"send-notice"`))
+	r.insert(beforeRun, r.block(`"send-notice"`))
 	r.promised["email"] = once
 
 	// A recipient who can never be reached must not block everyone else's emails.
@@ -91,22 +91,21 @@ func (r *literalReader) addEmails() {
 // addPayments follows the row for a provider at which a second call does harm.
 func (r *literalReader) addPayments() {
 	forSQL := strings.NewReplacer("postgres.Pool", "*sql.DB", "db.Exec(", "db.ExecContext(")
-	r.code += forSQL.Replace(r.block("payments.md", "func pay")) + r.block("payments.md", "func captureAtProvider")
+	r.code += forSQL.Replace(r.block("func pay")) + r.block("func captureAtProvider")
 	r.insert(beforeEndOfHandler, `if err := pay(msg.Context(), store.DB(), Payment{ID: label.OrderID}); err != nil { return err }`)
 	r.replace("Repeat: 24", "")
-	r.replace(`router.AddConsumerHandler("create-label"`, r.block("payments.md", `"create-label"`))
+	r.replace(`router.AddConsumerHandler("create-label"`, r.block(`"create-label"`, "parking.WithoutOrder()"))
 	r.promised["charge"], r.promised["payment"] = once, once
 
 	r.publish("orders", "broken-payment", 0)
 	r.expect("broken-payment", "count", "charge")
 }
 
-// commitOffsets runs the command of a guide with Kafka's own tool.
-func (r *literalReader) commitOffsets(guide, topic string) {
-	command := regexp.MustCompile(`(?m)^kafka-consumer-groups\.sh (.*)`).FindStringSubmatch(pages(r.t)["docs/guides/"+guide])
-	require.NotNil(r.t, command, "%s commits no offsets", guide)
+// commitOffsets runs the manual's command for a consumer group with Kafka's own tool.
+func (r *literalReader) commitOffsets(group, topic string) {
+	command := manualtest.Find(r.t, `(?m)^kafka-consumer-groups\.sh (.* --group `+regexp.QuoteMeta(group)+` .*--to-current.*)`)
 	own := strings.NewReplacer("localhost:9092", servers.Address(r.t, servers.Kafka), "shipping", r.name, "--topic orders", "--topic "+r.name+topic)
-	out := commandtest.KafkaConsumerGroups(r.t, r.t.TempDir()).Succeeds(r.t, "", strings.Fields(own.Replace(command[1]))...)
+	out := commandtest.KafkaConsumerGroups(r.t, r.t.TempDir()).Succeeds(r.t, "", strings.Fields(own.Replace(command))...)
 	require.Contains(r.t, out, r.name+topic)
 }
 

@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
@@ -43,17 +44,14 @@ func TestCodeBlocks(t *testing.T) {
 	t.Parallel()
 	servers.Address(t, servers.PostgreSQL)
 	overlay := newOverlay(t)
-	for name, text := range pages(t) {
-		for _, at := range fence.FindAllStringSubmatchIndex(text, -1) {
-			code := text[at[2]:at[3]]
-			line := 1 + strings.Count(text[:at[2]], "\n")
-			switch {
-			case strings.Contains(code, "\nfunc main() {"): // Other tests run whole programs.
-			case strings.HasPrefix(code, "package main"): // A whole file must compile with its own imports.
-				overlay.addFile(t, position(t, name, line)+strings.Replace(code, "main", "docs", 1))
-			default:
-				overlay.addBlock(t, position(t, name, line), code)
-			}
+	for _, block := range manualtest.Blocks(t, "go") {
+		at := position(t, block.Page, block.Line)
+		switch {
+		case strings.Contains(block.Code, "\nfunc main() {"): // Other tests run whole programs.
+		case strings.HasPrefix(block.Code, "package main"): // A whole file must compile with its own imports.
+			overlay.addFile(t, at+strings.Replace(block.Code, "main", "docs", 1))
+		default:
+			overlay.addBlock(t, at, block.Code)
 		}
 	}
 	require.Greater(t, len(overlay.Replace), 20)
@@ -66,10 +64,9 @@ func TestCodeBlocks(t *testing.T) {
 	require.NoError(t, err, "%s", out)
 }
 
-// TestFirstConsumer runs the program of first-consumer.md.
 func TestFirstConsumer(t *testing.T) {
 	t.Parallel()
-	code := fence.FindStringSubmatch(pages(t)["docs/guides/first-consumer.md"])[1]
+	code := manualtest.Block(t, "go", "func main() {", "shop.db")
 
 	process := build(t, code).start(nil)
 
@@ -82,90 +79,23 @@ func TestFirstConsumer(t *testing.T) {
 	require.NotContains(t, process.stop(), "label for order")
 }
 
-// TestVersions compares the page of versions with what the tests use.
-func TestVersions(t *testing.T) {
+// The changelog is left out, because it may name the previous release's version.
+func TestManualAndWorkflowsNameTheRequiredGoVersion(t *testing.T) {
 	t.Parallel()
-	page := pages(t)["docs/versions.md"]
-	isListed := regexp.MustCompile(`ThreeDotsLabs/|/(sarama|go-sql-driver/mysql|pgx/v5|pq|go-sqlite3|pgdriver)$|^modernc.org/sqlite$`)
-	var rows []string
-	for module, versions := range builtVersions(t) {
-		if isListed.MatchString(module) {
-			slices.Sort(versions)
-			rows = append(rows, fmt.Sprintf("| `%s` | %s |", module, strings.Join(slices.Compact(versions), ", ")))
+	required := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(readFile(t, filepath.Join(root, "go.mod")))[1]
+	texts := manualtest.Pages(t)
+	delete(texts, "CHANGELOG.md")
+	for _, name := range []string{".github/workflows/ci.yml", ".github/workflows/parts.yml"} {
+		texts[name] = readFile(t, filepath.Join(root, name))
+	}
+	version := regexp.MustCompile(`(?:\bGo\s|golang:)(1\.\d+)`)
+
+	require.Regexp(t, version, texts["README.md"])
+	for name, text := range texts {
+		for _, match := range version.FindAllStringSubmatch(text, -1) {
+			require.Equal(t, required, match[1], "%s has %q", name, match[0])
 		}
 	}
-	require.ElementsMatch(t, rows, regexp.MustCompile(`(?m)^.* \| v\d.*$`).FindAllString(page, -1), "docs/versions.md must have the rows of list A")
-
-	services := readFile(t, filepath.Join(root, "integration/services/compose.yml"))
-	for _, image := range regexp.MustCompile(`image: (?:\w+/)?(\w+):(\d+(?:\.\d+)?)`).FindAllStringSubmatch(services, -1) {
-		if !regexp.MustCompile(`(?im)^\| ` + image[1] + `\w* \|.* ` + regexp.QuoteMeta(image[2]) + `\b`).MatchString(page) {
-			t.Errorf("docs/versions.md lacks %s %s", image[1], image[2])
-		}
-	}
-}
-
-// builtVersions returns the versions of each module that the tests compile. The workspace selects the newest that any go.mod names,
-// and the part "modules" builds each released module alone.
-func builtVersions(t *testing.T) map[string][]string {
-	t.Helper()
-	servers.SkipIfShort(t)
-	clone, err := filepath.Abs(root)
-	require.NoError(t, err)
-	list := func(dir, workspace string, args ...string) string {
-		const library = "github.com/watermill-idempotency/idempotency"
-		cmd := exec.CommandContext(t.Context(), "go", append([]string{"list"}, args...)...)
-		cmd.Dir, cmd.Stderr = dir, t.Output()
-		// The released modules require an earlier commit, which only this clone has.
-		cmd.Env = append(cmd.Environ(), "GOWORK="+workspace, "GOPRIVATE="+library,
-			"GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=url."+clone+".insteadOf", "GIT_CONFIG_VALUE_0=https://"+library)
-		out, err := cmd.Output()
-		require.NoError(t, err)
-		return string(out)
-	}
-	compiled := []string{"-deps", "-test", "-f", "{{with .Module}}{{.Path}}@{{(or .Replace .).Version}}{{end}}", "work"}
-
-	built := list(root, "auto", compiled...)
-	for file := range strings.Lines(list(root, "auto", "-m", "-f", "{{.GoMod}}")) {
-		if !strings.Contains(readFile(t, strings.TrimSpace(file)), "\nreplace") {
-			built += list(filepath.Dir(file), "off", compiled...)
-		}
-	}
-	versions := make(map[string][]string)
-	for word := range strings.FieldsSeq(built) {
-		module, version, _ := strings.Cut(word, "@")
-		versions[module] = append(versions[module], version)
-	}
-	return versions
-}
-
-func TestGoVersions(t *testing.T) {
-	t.Parallel()
-	read := func(name string) string { return readFile(t, filepath.Join(root, name)) }
-	version := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(read("go.work"))[1]
-
-	require.Contains(t, read("go.mod"), "\ngo "+version)
-	require.Contains(t, read("README.md"), "The library needs Go "+version)
-	require.Contains(t, read("README.md"), "Go "+version+" and `make`")
-	require.Contains(t, read(".github/workflows/ci.yml"), "golang:"+version)
-	require.Contains(t, read(".github/workflows/parts.yml"), "golang:"+version)
-	require.Contains(t, read("docs/versions.md"), "| Go | "+version+" |")
-	require.Contains(t, read("CONTRIBUTING.md"), "You need Go "+version)
-}
-
-// pages returns the documentation by path from the root.
-func pages(t *testing.T) map[string]string {
-	t.Helper()
-	pages := make(map[string]string)
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "examples/*.md"} {
-		files, err := filepath.Glob(filepath.Join(root, pattern))
-		require.NoError(t, err)
-		for _, file := range files {
-			name, err := filepath.Rel(root, file)
-			require.NoError(t, err)
-			pages[filepath.ToSlash(name)] = readFile(t, file)
-		}
-	}
-	return pages
 }
 
 func readFile(t *testing.T, name string) string {

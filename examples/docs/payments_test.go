@@ -5,13 +5,10 @@ package docs
 import (
 	"context"
 	"encoding/json"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
-	"strings"
 	"testing"
 
-	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -80,22 +77,4 @@ func TestUploadedFileIsNotStored(t *testing.T) {
 
 	require.Equal(t, []file{image}, uploaded)
 	require.JSONEq(t, `{"Name": "label.png"}`, query(t, pool, "select request::text from idempotency_call"))
-}
-
-func TestDecoratorLogsOnlyRealFailures(t *testing.T) {
-	t.Parallel()
-	store, err := postgres.New(t.Context(), newPool(t, labelTable))
-	require.NoError(t, err)
-	call := idempotency.Call[int, int]{Name: "notify", Do: func(context.Context, string, int) (int, error) { return 0, nil }}
-	var logged strings.Builder
-	deliver := newHandler(t, store, logFailures(slog.New(slog.NewTextHandler(&logged, nil)), func(msg *message.Message) error {
-		_, err := call.Once(msg.Context(), string(msg.Payload), 0)
-		return err
-	}))
-
-	require.NoError(t, deliver("1", "O-104"))
-	require.Empty(t, logged.String())
-
-	require.Error(t, deliver("2", ""))
-	require.Contains(t, logged.String(), "invalid operation key")
 }

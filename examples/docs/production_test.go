@@ -54,7 +54,7 @@ func TestProduction(t *testing.T) {
 func TestProductionWithASecondHandler(t *testing.T) {
 	t.Parallel()
 	s := inProduction(t)
-	s.insert(beforeRun, s.block("handlers.md", "count-orders"))
+	s.insert(beforeRun, s.block(`idem.Install(router, "count-orders")`))
 	process := s.build().start(s.env)
 
 	s.sendOrders("O-1", "O-2", "O-1", "O-3")

@@ -83,7 +83,7 @@ func newShipping(t *testing.T) *reader {
 	t.Helper()
 	r := newReader(t, "shipping")
 	r.exec(readFile(t, "testdata/shipping/schema.sql"))
-	r.code += r.block("kafka.md", "func newKafkaSubscriber")
+	r.code += r.block("func newKafkaSubscriber")
 	r.promised = map[string]int{"cache cleared": twice}
 	return r
 }
@@ -100,30 +100,30 @@ func (r *reader) follow(check func(program program, run string), pages []page) {
 }
 
 func (r *reader) install() {
-	r.insert(beforeRepositories, r.block("install.md", "idem.Install"))
-	r.replace("db := ", r.block("install.md", "store.DB()"))
+	r.insert(beforeRepositories, r.block(firstInstall))
+	r.replace("db := ", "db := store.DB()")
 	r.isProtected, r.promised["label"] = true, once
 }
 
 func (r *reader) goToProduction() {
 	r.useMigrations()
-	r.insert(beforeNew, r.block("production.md", "metrics.New"))
-	r.options += r.block("production.md", "m.Observe")
-	r.replace(`router.AddConsumerHandler("create-label"`, r.block("production.md", "parking."))
+	r.insert(beforeNew, r.block("metrics.New"))
+	r.options += r.block("m.Observe")
+	r.replace(`router.AddConsumerHandler("create-label"`, r.block("parking.Wrap(subscriber, byOrder)"))
 	r.code = strings.Replace(r.code, ", idempotency.WithRetries(0)", "", 1)
-	r.insert(beforeRun, r.block("production.md", "http.NewServeMux"))
+	r.insert(beforeRun, r.block("http.NewServeMux"))
 	r.isInProduction = true
 }
 
 func (r *reader) useMigrations() {
 	r.migrate()
-	r.replace("store, err := ", r.block("production.md", "postgres.New"))
+	r.replace("store, err := ", r.block("postgres.New"))
 	r.code = strings.Replace(r.code, "outbox.OpenPublisher", "outbox.NewPublisher", 1)
 }
 
 func (r *reader) addOutbox() {
-	r.insert(beforeHandlers, r.block("outbox.md", "outbox.OpenPublisher"))
-	r.code += r.block("outbox.md", "func announce")
+	r.insert(beforeHandlers, r.block("outbox.OpenPublisher", "publisher.Start(ctx, router)"))
+	r.code += r.block("func announce(")
 	r.insert(beforeEndOfHandler, `if err := announce(publisher, msg); err != nil { return err }`)
 	// The next service skips only redeliveries, so it would notice the message of a failed attempt.
 	r.insert(beforeRun, `labels, err := newKafkaSubscriber(brokers, "shipping.next", logger); check(err)
@@ -135,14 +135,14 @@ func (r *reader) addOutbox() {
 }
 
 func (r *reader) addPayments() {
-	r.code += r.block("payments.md", "func pay") + r.block("payments.md", "func captureAtProvider")
+	r.code += r.block("func pay") + r.block("func captureAtProvider")
 	r.insert(beforeEndOfHandler, `if err := pay(msg.Context(), db, Payment{ID: order}); err != nil { return err }`)
 	r.promised["charge"], r.promised["payment"] = once, once
 }
 
 // addEmails sends two people the ID of a new row, which differs in each attempt.
 func (r *reader) addEmails() {
-	r.code += r.block("payments.md", "func sendNotice") + r.block("payments.md", "func notify") + `
+	r.code += r.block("func sendNotice") + r.block("func notify") + `
 		func sendEmail(ctx context.Context, notice Notice) error {
 			_, err := outside.Exec(ctx, "insert into outside select $1, order_id from label where id::text = $2", notice.UserID, notice.LabelID)
 			return err
@@ -151,29 +151,29 @@ func (r *reader) addEmails() {
 	r.insert(beforeEndOfHandler, `for _, user := range []string{"email to buyer", "email to seller"} {
 			if err := notify(msg.Context(), publisher, Notice{user, labelID}); err != nil { return err }
 		}`)
-	r.insert(beforeRun, r.block("payments.md", `"send-notice"`))
+	r.insert(beforeRun, r.block(`"send-notice"`))
 	r.promised["email to buyer"], r.promised["email to seller"] = once, once
 }
 
 func (r *reader) addBatches() {
-	r.insert(beforeRun, r.block("batches.md", "AddOrderedBatchHandler"))
+	r.insert(beforeRun, r.block("AddOrderedBatchHandler"))
 	r.promised["view"] = once
 }
 
 func (r *reader) processInParallel() {
-	r.replace("subscriber, err := newKafkaSubscriber", r.block("parallel.md", "kafkamessage.Parallel"))
+	r.replace("subscriber, err := newKafkaSubscriber", r.block("subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{"))
 	r.isParallel = true
 }
 
 func (r *reader) addTraces() {
-	r.insert(beforeOtherMiddleware, r.block("operate.md", "otel.Middleware"))
-	r.options += r.block("operate.md", "otel.Observe")
+	r.insert(beforeOtherMiddleware, r.block("otel.Middleware"))
+	r.options += r.block("otel.Observe")
 	r.promised["span"] = once
 }
 
 func (r *reader) rename() {
 	r.code = strings.ReplaceAll(r.code, `"create-label"`, `"make-label"`)
-	r.options += r.block("handlers.md", "WithSubscriberIDs")
+	r.options += r.block("WithSubscriberIDs", "make-label")
 }
 
 // takeOff first fixes the cause of the bad events, and lets the renamed handler finish those that were parked under its old name.

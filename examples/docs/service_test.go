@@ -16,6 +16,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/tooltest"
@@ -30,6 +31,9 @@ const (
 	beforeEndOfHandler    = "return misbehave("
 	beforeRun             = "check(router.Run("
 )
+
+// firstInstall identifies the code that protects the first handler of an existing service.
+const firstInstall = "idempotency.WithRetries(0))\nidem.Install(router, "
 
 var (
 	topics = []string{"orders", "prices", "labels", "notices", "views"}
@@ -73,16 +77,10 @@ func newServiceFrom(t *testing.T, file string) *service {
 	return s
 }
 
-// block returns the first Go code of a guide that contains the text.
-func (s *service) block(guide, text string) string {
+// block returns the manual's Go code that contains all the texts, with its errors checked.
+func (s *service) block(texts ...string) string {
 	s.t.Helper()
-	for _, match := range fence.FindAllStringSubmatch(pages(s.t)["docs/guides/"+guide], -1) {
-		if strings.Contains(match[1], text) {
-			return mayFail.ReplaceAllString(match[1], "$0\ncheck(err)")
-		}
-	}
-	require.Failf(s.t, "the code is missing", "%s has no Go code with %q", guide, text)
-	return ""
+	return mayFail.ReplaceAllString(manualtest.Block(s.t, "go", texts...), "$0\ncheck(err)")
 }
 
 func (s *service) insert(before, code string) {
@@ -118,7 +116,7 @@ func (s *service) build() program {
 func (s *service) migrate() {
 	s.t.Helper()
 	path := []string{filepath.Dir(commandtest.Build(s.t).Program), filepath.Dir(tooltest.GolangMigrate(s.t, "postgres")), os.Getenv("PATH")}
-	commands := regexp.MustCompile("idempotency write-migrations[^`]*").FindString(pages(s.t)["docs/guides/production.md"])
+	commands := manualtest.Block(s.t, "sh", "idempotency write-migrations --outbox", "migrate -path")
 	cmd := exec.CommandContext(s.t.Context(), "sh", "-ec", "mkdir -p db/migrations; echo 'select 1' > db/migrations/000001_shop.up.sql\n"+commands)
 	cmd.Dir, cmd.Env = s.t.TempDir(), append([]string{"PATH=" + strings.Join(path, ":")}, s.env...)
 	out, err := cmd.CombinedOutput()

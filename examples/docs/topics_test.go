@@ -5,9 +5,7 @@ package docs
 import (
 	"errors"
 	"io"
-	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -16,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/postgres"
@@ -31,7 +30,8 @@ func TestRejectedTopicBlocksNoOtherAndCanBeDiscarded(t *testing.T) {
 	defer func() { require.NoError(t, db.Close()) }()
 
 	broker := make(withoutReminders, 2)
-	publisher, err := outbox.OpenPublisher(ctx, db, broker, outbox.WithKey(byTopic))
+	byTopic := outbox.WithKey(func(topic string, _ *message.Message) string { return topic })
+	publisher, err := outbox.OpenPublisher(ctx, db, broker, byTopic)
 	require.NoError(t, err)
 	tx, err := db.BeginTx(ctx, nil)
 	require.NoError(t, err)
@@ -48,9 +48,7 @@ func TestRejectedTopicBlocksNoOtherAndCanBeDiscarded(t *testing.T) {
 	require.Equal(t, "1", await.Receive(t, broker))
 	require.Equal(t, "2", await.Receive(t, broker))
 
-	guide, err := os.ReadFile("../../docs/guides/operate.md")
-	require.NoError(t, err)
-	args := strings.Fields(regexp.MustCompile(`discard-outbox .* --save`).FindString(string(guide)))
+	args := strings.Fields(manualtest.Find(t, `(?m)^idempotency (discard-outbox .*--topic .* --save)`))
 	args = append(args, filepath.Join(t.TempDir(), "reminders.json"))
 
 	require.NoError(t, operator.Run(ctx, store, args, strings.NewReader("yes\n"), io.Discard))

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 )
 
 // The service has neither parking nor a dead-letter queue, and is never restarted.
@@ -31,7 +32,7 @@ func TestSkipUnblocksAPartition(t *testing.T) {
 	eventID := regexp.MustCompile(` event_id=(\S+)`).FindStringSubmatch(line)[1]
 	require.Empty(t, r.query(labelsInOrder)())
 
-	command := regexp.MustCompile("```sh\nidempotency (skip .*)").FindStringSubmatch(pages(t)["docs/troubleshooting.md"])[1]
+	command := manualtest.Find(t, `(?m)^idempotency (skip shipping\.create-label .*)`)
 	command = strings.NewReplacer("shipping.create-label", subscriberID, "order-placed/O-104", eventID).Replace(command)
 	cli.Succeeds(t, "yes\n", strings.Fields(command)...)
 	await.Value(t, "O-105", r.query(labelsInOrder))

@@ -16,6 +16,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/installtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 )
 
 // TestRelease rehearses a release in a scratch clone, and then uses it as a new service would.
@@ -52,7 +53,7 @@ func TestRelease(t *testing.T) {
 		p.Build(t, packages...)
 		requireOnlyRelease(t, len(tags)-1, p.Go(t, "list", "-m", "all"))
 
-		p.Write(t, block(t, "docs/guides/first-consumer.md", "package main"))
+		p.Write(t, manualtest.Block(t, "go", "func main() {", "shop.db"))
 		p.Go(t, "mod", "tidy")
 		p.Go(t, "build")
 		requireOnlyRelease(t, 1, p.Go(t, "version", "-m", "shop"))
@@ -69,7 +70,7 @@ func TestRelease(t *testing.T) {
 		p := user.NewProgram(t)
 		p.Import(t, library+"/metrics")
 
-		p.Shell(t, host(t, clone)+block(t, guide, "go get")+"go build")
+		p.Shell(t, host(t, clone)+manualtest.Block(t, "sh", "go get "+library, "go install")+"go build")
 
 		requireOnlyRelease(t, 2, p.Go(t, "list", "-m", "all"))
 		requireOnlyRelease(t, 2, p.Shell(t, `go version -m "$GOBIN/idempotency"`))

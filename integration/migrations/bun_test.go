@@ -3,7 +3,6 @@ package migrations
 import (
 	"os"
 	"path/filepath"
-	"regexp"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -14,14 +13,12 @@ import (
 	"github.com/uptrace/bun/migrate"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 )
 
 func TestGuideKeepsBunAwayFromTheTables(t *testing.T) {
 	t.Parallel()
-	guide, err := os.ReadFile("../../docs/guides/orms.md")
-	require.NoError(t, err)
-	advice := regexp.MustCompile(`WithExcludeTable\("(.*?)"\)`).FindSubmatch(guide)
-	require.NotNil(t, advice)
+	advice := manualtest.Find(t, `WithExcludeTable\("(.*?)"\)`)
 	autoMigrate := func(excluded ...string) (d database, before []string) {
 		d = newPostgreSQL(t).open(t)
 		before = d.tables(t)
@@ -37,7 +34,7 @@ func TestGuideKeepsBunAwayFromTheTables(t *testing.T) {
 	}
 
 	control, _ := autoMigrate()
-	advised, before := autoMigrate(string(advice[1]))
+	advised, before := autoMigrate(advice)
 
 	require.Empty(t, control.column(t, "select tablename from pg_tables where schemaname = current_schema() and tablename like 'idempotency%'"))
 	require.Equal(t, before, advised.tables(t))

@@ -1,4 +1,4 @@
-// Package pooltest tests that store.DB() behaves like its pool, apart from the differences that the manual names.
+// Package pooltest tests that store.DB() behaves like its pool, apart from the documented differences.
 package pooltest
 
 import (

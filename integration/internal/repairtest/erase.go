@@ -4,10 +4,7 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
-	"os"
-	"path/filepath"
 	"regexp"
-	"runtime"
 	"strconv"
 	"strings"
 	"testing"
@@ -19,6 +16,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -79,13 +77,12 @@ func erasure(t *testing.T, d dbtest.Driver) {
 // erasingStatements reads the manual, and changes its statements as its text says.
 func erasingStatements(t *testing.T, d dbtest.Driver) (contents, ids []string) {
 	t.Helper()
-	_, file, _, _ := runtime.Caller(0)
-	page, err := os.ReadFile(filepath.Join(filepath.Dir(file), "../../../docs/tables.md"))
-	require.NoError(t, err)
-	_, section, _ := strings.Cut(string(page), "## Erase")
-	blocks := regexp.MustCompile("(?s)```sql\n(.*?);\n```").FindAllStringSubmatch(section, -1)
-	first, second := blocks[3][1]+";\n"+blocks[0][1], blocks[2][1]
-	onMySQL := blocks[4][1] + ";\n" + blocks[1][1]
+	find := func(texts ...string) string {
+		return strings.TrimSuffix(manualtest.Block(t, "sql", append(texts, "kari@example.com")...), ";\n")
+	}
+	first := find("idempotency_outbox_delayed", "::bytea") + ";\n" + find("idempotency_parked", "::bytea")
+	second := find("delete from idempotency_claim")
+	onMySQL := find("idempotency_outbox_delayed", "instr(") + ";\n" + find("idempotency_parked", "instr(")
 	switch {
 	case d.Is("MySQL"):
 		first, second = onMySQL, strings.Replace(second, " key ", " call_key ", 1)

@@ -5,8 +5,6 @@ import (
 	"database/sql"
 	"encoding/json"
 	"net/url"
-	"os"
-	"regexp"
 	"testing"
 
 	"ariga.io/atlas/sql/migrate"
@@ -16,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -27,7 +26,7 @@ const allTables = 9
 func TestSchemaApply(t *testing.T) {
 	t.Parallel()
 	var advice []string
-	require.NoError(t, json.Unmarshal([]byte(fromGuide(t, `(?m)^exclude = (.*)`)), &advice))
+	require.NoError(t, json.Unmarshal([]byte(manualtest.Find(t, `(?m)^exclude = (.*)`)), &advice))
 	for name, c := range map[string]struct {
 		exclude     []string
 		namesSchema bool
@@ -66,7 +65,7 @@ func TestSchemaApply(t *testing.T) {
 func TestMigrateDiff(t *testing.T) {
 	t.Parallel()
 	// The engine doesn't know about functions, so it can't test the guide's drop_func.
-	require.Regexp(t, `drop_table += true`, fromGuide(t, `skip {\n([^}]*\n)`))
+	require.Regexp(t, `drop_table += true`, manualtest.Find(t, `skip {\n([^}]*\n)`))
 	advice := []schema.Change{&schema.DropTable{}}
 	for want, skipped := range map[int][]schema.Change{0: nil, allTables: advice} {
 		db, driver := newDatabase(t)
@@ -92,15 +91,6 @@ func TestMigrateDiff(t *testing.T) {
 
 		requireTables(t, db, want)
 	}
-}
-
-func fromGuide(t *testing.T, pattern string) string {
-	t.Helper()
-	guide, err := os.ReadFile("../../../docs/guides/orms.md")
-	require.NoError(t, err)
-	match := regexp.MustCompile(pattern).FindSubmatch(guide)
-	require.NotNil(t, match, "the guide lacks %s", pattern)
-	return string(match[1])
 }
 
 func newDatabase(t *testing.T) (*sql.DB, migrate.Driver) {

@@ -1,8 +1,6 @@
 package availability_test
 
 import (
-	"os"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -12,6 +10,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/availabilitytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
@@ -19,10 +18,7 @@ import (
 // TestPrivileges runs a service whose role has the privileges in the guide and no others.
 func TestPrivileges(t *testing.T) {
 	t.Parallel()
-	guide, err := os.ReadFile("../../../docs/tables.md")
-	require.NoError(t, err)
-	grants := regexp.MustCompile("(?s)```sql\n(create role.*?)```").FindSubmatch(guide)
-	require.NotNil(t, grants)
+	grants := manualtest.Block(t, "sql", "create role", "grant select")
 	for name, newStore := range availabilitytest.Stores {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -34,7 +30,7 @@ func TestPrivileges(t *testing.T) {
 			require.NoError(t, db.Close())
 			role, owner := config.Database, config.Copy()
 			dropRoleLater(t, owner, role)
-			availabilitytest.ExecuteOn(t, owner, strings.ReplaceAll(string(grants[1]), "shipping", role))
+			availabilitytest.ExecuteOn(t, owner, strings.ReplaceAll(grants, "shipping", role))
 
 			config.RuntimeParams["role"] = role
 			use(t, newStore(t, config), name)
@@ -46,10 +42,7 @@ func TestPrivileges(t *testing.T) {
 // first has created.
 func TestRotatingLoginRoles(t *testing.T) {
 	t.Parallel()
-	guide, err := os.ReadFile("../../../docs/tables.md")
-	require.NoError(t, err)
-	recipe := regexp.MustCompile("create role shipping_login[^`]*").FindString(string(guide))
-	require.NotEmpty(t, recipe)
+	recipe := manualtest.Block(t, "sql", "create role shipping_login")
 
 	for name, newStore := range availabilitytest.Stores {
 		t.Run(name, func(t *testing.T) {

@@ -1,7 +1,6 @@
 package availability_test
 
 import (
-	"os"
 	"strings"
 	"testing"
 
@@ -9,14 +8,12 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/availabilitytest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 )
 
 func TestGuideMakesTheStandbySynchronous(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../../docs/guides/stores.md")
-	require.NoError(t, err)
-	_, recipe, _ := strings.Cut(string(page), "```sql\n")
-	recipe, _, _ = strings.Cut(recipe, "```")
+	recipe := manualtest.Block(t, "sql", "alter system set synchronous_standby_names")
 	primary := availabilitytest.NewServer(t, "127.0.0.1")
 	primary.NewStandby(t)
 	conn := availabilitytest.Connect(t, primary.Config(t))

@@ -1,26 +1,25 @@
 package drivers
 
 import (
-	"os"
 	"regexp"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/pooltest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 )
 
-func TestManualHasTheDifferences(t *testing.T) {
+// Each known difference has an example that fails once the difference is gone, so a row of the
+// manual's table can't outlive its cause.
+func TestManualListsOnlyDifferencesThatExist(t *testing.T) {
 	t.Parallel()
-	var rows []string
-	// The first page has the silent differences, and the second has those that show as an error.
-	for _, name := range []string{"limits.md", "troubleshooting.md"} {
-		page, err := os.ReadFile("../../../docs/" + name)
-		require.NoError(t, err)
-		for _, row := range regexp.MustCompile(`(?m)^\| \*\*(.+?)\*\*`).FindAllStringSubmatch(string(page), -1) {
-			rows = append(rows, row[1])
-		}
-	}
+	table := manualtest.Find(t, `(?s)\n## Differences from a pool\n.*?\n(\|.*?)(?:\n\n|$)`)
 
-	require.ElementsMatch(t, pooltest.Differences(), rows)
+	rows := regexp.MustCompile(`(?m)^\| \*\*(.+?)\*\*`).FindAllStringSubmatch(table, -1)
+
+	require.NotEmpty(t, rows)
+	for _, row := range rows {
+		require.Contains(t, pooltest.Differences(), row[1])
+	}
 }

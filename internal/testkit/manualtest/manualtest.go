@@ -84,6 +84,22 @@ func Block(t testing.TB, language string, texts ...string) string {
 	return first.Code
 }
 
+// Find returns the first group of a pattern, for advice that the manual gives outside a code block.
+// The test fails if nothing matches, or if the manual gives different advice in two places.
+func Find(t testing.TB, pattern string) string {
+	t.Helper()
+	advice := regexp.MustCompile(pattern)
+	found := make(map[string]bool)
+	for _, text := range Pages(t) {
+		for _, match := range advice.FindAllStringSubmatch(text, -1) {
+			found[match[1]] = true
+		}
+	}
+
+	require.Len(t, found, 1, "the manual must have one match for %s", pattern)
+	return slices.Collect(maps.Keys(found))[0]
+}
+
 func parse(name, page string) []CodeBlock {
 	var blocks []CodeBlock
 	for _, at := range fence.FindAllStringSubmatchIndex(page, -1) {
