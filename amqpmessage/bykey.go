@@ -43,9 +43,10 @@ type Subscriber struct {
 }
 
 // ParallelByKey returns a subscriber that delivers up to n messages at once, plus one for every
-// topic after the first. For a batch handler, n is the batch size. Give your database pool one
-// connection per concurrent message, plus a spare. ParallelByKey takes the same config as
-// amqp.NewSubscriber, and doesn't connect until you use the subscriber.
+// topic after the first. Size your [connection pool] to match, since each running message needs a
+// connection. For a batch handler, n is the batch size, and up to about 3 × n messages can be in
+// flight because batches overlap. ParallelByKey takes the same config as amqp.NewSubscriber, and
+// doesn't connect until you use the subscriber.
 //
 // key returns a message's ordering key, such as an order ID. Messages with the same ordering key,
 // including "", are processed in order. If order doesn't matter, return the message's UUID.
@@ -63,6 +64,8 @@ type Subscriber struct {
 // outage are still retried.
 //
 // Consume.Qos, Consume.NoWait, Connection.Reconnect and Connection.AmqpConfig.Recovery are ignored.
+//
+// [connection pool]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/stores.md#connection-pool-size
 func ParallelByKey(
 	config amqp.Config,
 	n int,

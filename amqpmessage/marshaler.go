@@ -33,7 +33,9 @@ const (
 var errNoDelivery = errors.New("amqpmessage: received an empty delivery because the AMQP channel has closed")
 
 // Marshaler is a watermill-amqp marshaler that can read any message RabbitMQ delivers, including
-// messages from services that use DefaultMarshaler. It's safe for concurrent use.
+// messages from services that use DefaultMarshaler. Use it to replay messages that RabbitMQ has
+// dead-lettered, since DefaultMarshaler can't read their x-death header. It's safe for concurrent
+// use.
 //
 // When you consume, headers become metadata, with times formatted as RFC 3339 and tables and arrays
 // as JSON. These properties also become metadata, unless a header has the same name: message_id,

@@ -32,11 +32,13 @@ const (
 // max.message.bytes. If your events are compressed, also set Producer.Compression and a high
 // Producer.MaxMessageBytes on the publisher.
 //
-// If the event couldn't be decoded, the header idempotency_unreadable holds the error, and any
-// other marshaler stores the original headers with the prefix "kafka_unreadable.". When you replay
-// the event, Parallel restores the headers and tries decoding again. With another subscriber, the
-// middleware removes idempotency_unreadable, as long as the dead letter still has the PoisonQueue's
+// If the event couldn't be decoded, the header idempotency_unreadable holds the error. When you
+// replay the event, Parallel removes that header and tries decoding again. With another subscriber,
+// the middleware removes the header, as long as the dead letter still has the PoisonQueue's
 // metadata.
+//
+// If you dead-letter an undecodable event with another marshaler, its original headers get the
+// prefix "kafka_unreadable.". Parallel restores their names when you replay it.
 type DeadLetterMarshaler struct{}
 
 // Marshal implements kafka.Marshaler. If the message's context didn't come from [Parallel], it

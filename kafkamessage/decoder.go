@@ -24,7 +24,8 @@ import (
 // since startup.
 //
 // An Unmarshaler that returns no message isn't retried. Neither is one that panics or fails on a
-// tombstone, unless the error is a net.Error or an earlier record fails too.
+// tombstone, unless the error is a net.Error or the Unmarshaler also fails on a record that it
+// decoded earlier.
 var ErrMalformed = errors.New("malformed event")
 
 var errPanic = errors.New("the Unmarshaler panicked")

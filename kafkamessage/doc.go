@@ -31,23 +31,30 @@
 // The concurrency limit n is shared by all topics and partitions, so choose an n larger than the
 // number of partitions. A slow topic doesn't block the others. If n events are running and none
 // finishes for three seconds, each partition that has no running event may start one, so allow for
-// the extra database connections. Events that are waiting for an unavailable shard don't count
-// toward n. If n is 1, each partition's events are processed in offset order.
+// the extra database connections. If n is 1, each partition's events are processed in offset order.
+//
+// With package shards, events that are waiting for an unavailable shard don't count toward n, so
+// other shards keep flowing. Each partition can have up to 100 × n such events.
 //
 // During a backlog, each partition holds one fetch (1 MiB by default, before decompression),
 // ChannelBufferSize events and up to 4 MiB of waiting events in memory. Its events in progress take
-// up another 4 MiB, or more if n + 1 events exceed that. The subscriber reads at most 10,000 events
-// past one that hangs or keeps failing, and stops reading the partition after an hour.
+// up another 4 MiB, or more if n + 1 events exceed that.
+//
+// When an event hangs or keeps failing, the subscriber reads ahead to process other ordering keys.
+// It stops reading the partition when it reaches a memory limit, when it's 10,000 events or 20,000
+// offsets ahead, or when the event has been unfinished for an hour. It also stops at 4 × n events
+// in progress (at most n + 96), including those that are waiting for a retry.
 //
 // # Sarama settings
 //
 // Without OverwriteSaramaConfig, the subscriber uses protocol version 2.1. If you pass your own
-// config, as you must for SASL, set Version yourself. Sarama renews SASL sessions only with 2.2 or
-// later.
+// config, as you must for SASL, set Version yourself. Below 2.2, Sarama doesn't renew SASL
+// sessions, so the subscriber logs errors and reconnects whenever an IAM or OAuth session expires.
 //
-// Parallel overrides a few settings in a copy of your config, and logs what it changed and why.
-// Everything else works as it does with kafka.NewSubscriber, including Tracer and functions such as
-// kafka.MessageKeyFromCtx. Two of the overrides may need your attention:
+// Parallel overrides a few settings in a copy of your config, and logs what it changed and why. For
+// example, it always uses ReadCommitted, automatic offset commits and eager rebalancing. The
+// settings that it doesn't override work as they do with kafka.NewSubscriber, and so do Tracer and
+// functions such as kafka.MessageKeyFromCtx. Two of the overrides may need your attention:
 //
 //   - The topic and a number are appended to Consumer.Group.InstanceId. When you first switch to
 //     Parallel, the change of IDs pauses consumption for Consumer.Group.Session.Timeout.
@@ -66,9 +73,9 @@
 // for a rebalance whose final commit doesn't reach Kafka.
 //
 // When a rebalance begins, no more handlers start, and the subscriber waits one second for running
-// ones before it releases its partitions. A slower handler keeps running for up to
-// Consumer.Group.Rebalance.Timeout (60 seconds by default) before its context is canceled.
-// Meanwhile, the partition's new owner waits to see whether that handler's transaction commits.
+// ones before it releases its partitions. A slower handler has Consumer.Group.Rebalance.Timeout (60
+// seconds by default) from the start of the rebalance before its context is canceled. Meanwhile,
+// the partition's new owner waits to see whether that handler's transaction commits.
 //
 // # Deleted events and topics
 //

@@ -19,7 +19,7 @@ import (
 )
 
 // concurrency is how many messages are processed at once. The database pool needs a connection for
-// each, plus a spare.
+// each, plus two to spare.
 const concurrency = 3
 
 func main() {
