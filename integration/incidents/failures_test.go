@@ -188,7 +188,7 @@ func (s *shop) sentMalformed() []event {
 
 func tolerateMalformed(s *shop) {
 	s.restart(syscall.SIGTERM, tolerant)
-	s.runBlock("idempotency retry-all " + labels + "\n")
+	s.runBlock("idempotency retry-all " + labels)
 
 	requireRepaired(s, s.sentMalformed(), nil)
 }

@@ -14,7 +14,7 @@ import (
 func recoverFromFlood(s *shop, since string) {
 	s.export("SINCE=" + since)
 	list := func() string {
-		return s.runBlock(`idempotency changes "$HANDLER" --since "$SINCE" --final-failures` + "\n")
+		return s.runBlock(`idempotency changes "$HANDLER" --since "$SINCE" --final-failures`)
 	}
 	isComplete := regexp.MustCompile(` 0 forgotten`).MatchString
 

@@ -14,7 +14,7 @@ const (
 		select count(*) from undone.label join chosen using (event_id, claimed_at) where split_part(event_id, '/', 1) = order_id);`
 )
 
-// These texts tell the runbooks' blocks apart. One that ends with a newline leaves out the blocks that add flags.
+// These texts tell the runbooks' blocks apart.
 const (
 	pauseHandler    = `idempotency pause "$HANDLER"`
 	resumeHandler   = `idempotency resume "$HANDLER"`
@@ -23,7 +23,7 @@ const (
 	resumePrinter   = `idempotency resume "$DOWNSTREAM"`
 	retryPrinter    = `idempotency retry-all "$DOWNSTREAM"`
 	skipEvent       = `idempotency skip "$HANDLER" "$EVENT_ID"`
-	forgetSince     = `idempotency forget "$HANDLER" --since "$SINCE"` + "\n"
+	forgetSince     = `idempotency forget "$HANDLER" --since "$SINCE"`
 	forgetDryRun    = `idempotency forget "$HANDLER" --since "$SINCE" </dev/null`
 	countReturned   = "select count(*) from idempotency_produced_message where"
 	countNotParked  = "select count(*) from undone.missing"

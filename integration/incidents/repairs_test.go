@@ -259,7 +259,7 @@ func orderingKeyIsFlooded(f *fleet) {
 		f.step("idempotency discard-key --yes", "EVENT_ID="+id, "TOKEN="+find(f.t, `token +(\S+)`, f.run("parked", id)))
 	}
 
-	changes, copied := f.runBlock("idempotency changes "+labels+"\n"), string(must(os.ReadFile(filepath.Join(f.dir, "copy.json"))))
+	changes, copied := f.runBlock("idempotency changes "+labels), string(must(os.ReadFile(filepath.Join(f.dir, "copy.json"))))
 	for _, e := range worthless {
 		require.Regexp(f.t, e.ID+`\b.*`+f.positions[e.ID]+`\b`, changes)
 		require.Contains(f.t, copied, string(must(json.Marshal(must(json.Marshal(e))))), "the payload of "+e.ID)

@@ -296,7 +296,7 @@ func (s *shop) requireShown(query string, args, patterns []string) string {
 	return out
 }
 
-// runBlock runs the manual's shell block that contains the text, confirms its question, and returns its output.
+// runBlock runs the [shop.block] with the text, confirms its question, and returns its output.
 func (s *shop) runBlock(text string, variables ...string) string {
 	s.t.Helper()
 	return s.confirm(s.block(text), variables...)
@@ -316,9 +316,14 @@ func (s *shop) confirm(block string, variables ...string) string {
 	return out
 }
 
-// block returns the manual's shell block that contains the text.
+// block returns the manual's shell block that consists of the text, or else the only one that contains it.
 func (s *shop) block(text string) string {
 	s.t.Helper()
+	for _, block := range manualtest.Blocks(s.t, "sh", text) {
+		if block.Code == text+"\n" {
+			return block.Code
+		}
+	}
 	return manualtest.Block(s.t, "sh", text)
 }
 
