@@ -50,7 +50,7 @@ func (r *Reader) checkBOM(msg *message.Message) error {
 	}
 	return fmt.Errorf("%w: a byte order mark changes the ID of this CloudEvent, because FirstKey skips CloudEventKey; "+
 		"remove the byte order mark in the producer, or use WithKey(CloudEventKey) "+
-		"(see docs/guides/keys.md#change-the-event-id)", fault.ErrInvalidKey)
+		"(see docs/guides/handlers.md#change-the-event-id)", fault.ErrInvalidKey)
 }
 
 func hasBOM(msg *message.Message) bool {
