@@ -4,6 +4,7 @@ package docs
 
 import (
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -27,11 +28,13 @@ func TestPageQuotesTheProductionExample(t *testing.T) {
 	oneLine := func(code string) string { return strings.Join(strings.Fields(code), " ") }
 	// The example lets Open create the tables, and the checklist shows the alternative.
 	example := oneLine(strings.Replace(readFile(t, productionExample), "postgres.Open", "postgres.New", 1))
-	excerpts := fence.FindAllStringSubmatch(manualtest.Pages(t)["docs/guides/production.md"], -1)
+	excerpts := slices.DeleteFunc(manualtest.Blocks(t, "go"), func(block manualtest.CodeBlock) bool {
+		return block.Page != "docs/guides/production.md"
+	})
 
 	require.NotEmpty(t, excerpts)
 	for _, excerpt := range excerpts {
-		require.Contains(t, example, oneLine(excerpt[1]))
+		require.Contains(t, example, oneLine(excerpt.Code))
 	}
 }
 

@@ -57,7 +57,7 @@ func (r *literalReader) install() {
 	r.replace("store, err := ", r.block("orm.DB()"))
 	r.code = strings.ReplaceAll(r.code, "if err := orm.", "if err := orm.WithContext(msg.Context()).")
 
-	registerPlugin := manualtest.Find(r.t, `(orm\.\S*Use\(plugin\))`)
+	registerPlugin := manualtest.Find(r.t, `(orm\.\S+\.Use\(plugin\))`)
 	r.replace("check(orm.Use(plugin))", "check("+registerPlugin+")")
 }
 

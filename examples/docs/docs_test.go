@@ -30,7 +30,6 @@ import (
 const root = "../.."
 
 var (
-	fence       = regexp.MustCompile("(?ms)^```go\n(.*?)^```$")
 	isTopLevel  = regexp.MustCompile(`(?m)\A(//.*\n)*(func|type|var) `)
 	onlyImports = regexp.MustCompile(`\Aimport \([^)]*\)\n\z`)
 	comment     = regexp.MustCompile(`// .*`)
