@@ -57,7 +57,8 @@ var (
 			"Capped at 1,000.")
 
 	callRecordsDesc = newDesc("call_records",
-		"Number of records of external calls, which are kept until you run purge-calls. Large counts are estimates.")
+		"Number of records of external calls, which are kept until you run purge-calls. Large counts are estimates. "+
+			"From 1,000 up, the count can lag until the database updates its statistics.")
 )
 
 // Gauges for parked events.

@@ -78,7 +78,7 @@ read or counted, and Problems has a count for each Kind and Name:
 
   parked-stuck          parked events that won't be retried automatically
   parked-many           at least 5 failed events, with over 10% of the handler's traffic parked
-  parked-long           events whose error has kept one of them parked for 30 minutes
+  parked-long           a group of parked events whose oldest has been parked for 30 minutes
   parked-unserved       parked events whose handler hasn't been running for a minute
   parking-full          a message that couldn't be parked in the last minute
   failed                failed events that aren't parked, until they're processed or expire
@@ -92,9 +92,10 @@ read or counted, and Problems has a count for each Kind and Name:
   database-unreachable  no response from the database (the standalone CLI prints only an error)
 
 Once an outbox's oldest message has waited for a minute, its entry under Outboxes has a Cause:
-failing, hung, corrupt, stopped or backlog. Failure has the broker's error, if the service could
-save it. A very slow outbox can show as stopped or hung. HasOverdue is set if a delayed message is 5
-minutes late.
+failing, hung, corrupt, stopped or backlog. A very slow outbox can show as stopped or hung. If the
+service could save the broker's error, Failure has that Error, any EarlierError, and the message's
+Number and Topic. Since and LastSeen say when the message first and last failed. Delayed describes
+the delayed messages, and HasOverdue is set if one is 5 minutes late.
 
 On MySQL and MariaDB, grant SELECT on each outbox's _delayed table, or its messages are left out
 without a warning.`,
@@ -169,7 +170,9 @@ contain no payloads, and are deleted along with old claims.`,
 			usage: "changes SUBSCRIBER --final-failures", flags: "--since --json", Run: Operator.FinalFailures,
 			summary: "list the events that failed permanently, and which have been processed since",
 			details: `With --final-failures, list each event that failed permanently, along with its error and its state:
-failed, forgotten (waiting for a redelivery), processed or discarded.`,
+failed, forgotten (waiting for a redelivery), processed or discarded. With --json, the error is in
+Position and the state in State. The status command lists only 20 from the last day, and a search for
+an error covers each handler's latest 1,000.`,
 			example: "changes shipping.create-label --since 2026-03-01T09:30:00.000Z --final-failures",
 		},
 		{

@@ -3,6 +3,7 @@ package report
 import "slices"
 
 // problemKind says what has gone wrong. Scripts depend on its values, which appear in status --json.
+// The help of the status command lists each kind with its threshold, so keep that up to date.
 type problemKind string
 
 const (
