@@ -27,8 +27,9 @@ type txKey struct{}
 // pgx.Tx or a [*sql.Tx]. Use it to publish from outside a handler, such as in an HTTP endpoint.
 // Pass the context to your CQRS bus or to the message's SetContext.
 //
-// You're responsible for committing tx. Once you do, the outbox picks up the messages on its next
-// poll.
+// You're responsible for committing tx. The outbox can't see that commit, so the messages go out
+// with its next batch or, if it's idle, within 200 ms. The same goes for messages from a process
+// that doesn't forward.
 //
 // If a protected handler begins tx on the real pool and a message can't be stored in it, the
 // attempt fails unless the handler goes on to publish the same topic and payload successfully.

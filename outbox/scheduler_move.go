@@ -13,7 +13,7 @@ import (
 
 const (
 	// maxRejected bounds the rows that each check has to read past. With more rejections than this,
-	// the problem is the outbox table's.
+	// the problem is the outbox table's, and later messages wait too.
 	maxRejected = 1000
 
 	// maxLoggedRows limits the row IDs in a log line.

@@ -41,6 +41,19 @@
 // The web UI and metrics add up activity across all shards, so a handler isn't flagged as quiet if
 // only one shard stalls.
 //
+// # Outboxes
+//
+// Start one outbox per database, or that database's messages won't go out unless another process
+// forwards them. Whichever outbox you publish through, a message is stored in the transaction's
+// database, so one CQRS bus can serve all shards that use the same schema name. There are two
+// exceptions:
+//
+//   - If the outbox's database and the transaction's are on the same MySQL server, the message is
+//     stored in the outbox's database.
+//   - On PostgreSQL, Publish fails if the transaction's database has a different name from the
+//     outbox's and no outbox has ever been opened in it. The error wraps [idempotency.ErrSetup],
+//     and the event is held.
+//
 // # Pausing and repairs
 //
 // The CLI connects to only one database, so pass this store to the web UI or operator.Run to work

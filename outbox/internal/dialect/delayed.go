@@ -23,6 +23,9 @@ const (
 // half a second, so that the rounding can't make a message early. The conversion relies on the time
 // that the INSERT sees, so a long wait for a table lock can add to the delay.
 //
+// Delay.DueAt has already added a second, so the stored due_at is 1.5 seconds later than the time
+// in the metadata (1 second on SQLite).
+//
 // Messages move in order of their due second and then their ID, but that order has exceptions. A
 // message that's already due skips this table, so it can overtake overdue ones. A message that
 // commits after its due time follows those that have moved in the meantime. And if the clocks

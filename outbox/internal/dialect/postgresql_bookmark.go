@@ -26,6 +26,9 @@ import (
 // A failover, a crash or a restore can reuse transaction IDs and bring deleted messages back, and
 // PgBouncer can hide all three from its clients. The statement that uses a bookmark therefore also
 // checks its epoch and sequenceValue, and reads the whole table if either shows such a change.
+//
+// Some queries still read the deleted rows: those that measure the backlog, and a keyed forwarder's
+// scans while one ordering key is blocked.
 type bookmark struct {
 	floor    int64
 	snapshot string
