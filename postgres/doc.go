@@ -15,7 +15,7 @@
 // Give your repositories [Store.DB] instead of the pool, and pass them the message's context so
 // that their statements join the handler's transaction. To work with the [pgx.Tx] directly, use
 // [idempotency.Handler]. Either way, query results are read into memory, so you can run other
-// statements while looping over rows.
+// statements while looping over rows. Use LIMIT on large queries.
 //
 // The transaction uses the pool's isolation level by default (see [WithIsolation]). Any failed
 // statement aborts it, so if your handler needs to carry on after an error, use
@@ -30,15 +30,28 @@
 //   - Begin and Commit don't always contact the database, so they can return nil on a lost
 //     connection. The error surfaces on the next statement or when the event commits, and the
 //     handler is retried.
-//   - The event fails if the handler leaves a transaction open that has written anything.
+//   - The event fails if the handler leaves a transaction open that has written anything, or if a
+//     rollback undoes another transaction that the handler committed in the meantime.
 //   - COMMIT and ROLLBACK are refused as SQL statements, and BEGIN is ignored. To set an isolation
 //     level, use [WithIsolation] rather than SQL.
 //   - A batch that uses Batch.BeginTx returns an error. Call [DB.BeginTx] instead, and send the
 //     batch on that transaction.
-//   - A temporary table's ON COMMIT action runs, and SET LOCAL ends, only when the event commits.
+//   - A temporary table's ON COMMIT action runs only when the event commits.
 //   - A read-only transaction doesn't reject a SELECT that has side effects.
 //
 // When a handler fails, the store releases any session-level advisory locks that it left behind.
+//
+// # Cost of savepoints
+//
+// PostgreSQL caches 64 subtransactions per session, and overflowing that cache slows down other
+// sessions. [WithStatementRollback] therefore stops adding savepoints after about 60 writes. SELECT
+// INTO and queries that lock rows or may call a function count as writes, and so do the handler's
+// own transactions. Those transactions still get savepoints beyond the limit, so they can overflow
+// the cache. Undone statements don't count toward the limit, but a replica counts them, so many of
+// them in one event can slow down the replica's queries.
+//
+// Savepoints also use up a multixact ID each time an event locks a row and then updates it, for
+// example by inserting a child row and updating its parent.
 //
 // # Custom codecs
 //
@@ -61,8 +74,20 @@
 // # Running in production
 //
 // Each message in flight uses a connection until it commits, so [size the pool] for your
-// concurrency. The store always leaves one connection free for other code. Behind PgBouncer in
-// transaction mode, add default_query_exec_mode=cache_describe to the connection string.
+// concurrency. If the pool has more than one connection, the store leaves one free for other code.
+// Behind PgBouncer in transaction mode, add default_query_exec_mode=cache_describe to the
+// connection string.
+//
+// # Socket timeout
+//
+// On Linux, the store sets a socket timeout so that a query to a dead host fails after 25 seconds
+// instead of hanging for about 15 minutes. The store can't reach the socket if your dialer wraps
+// the connection in its own type, as the Cloud SQL connector does. The same goes for package
+// sqlstore with lib/pq or Uptrace's otelsql, though XSAM's otelsql works fine.
+//
+// In those cases, set the TCP_USER_TIMEOUT socket option to 25,000 milliseconds in your own dialer,
+// for example in [net.Dialer.Control]. With Cloud SQL, pass that dialer's DialContext to
+// cloudsqlconn.WithDialFunc.
 //
 // # Durability
 //

@@ -14,9 +14,6 @@ import (
 //
 // After a success, the savepoint stays behind as a spare, so that its release shares a round trip
 // with the next savepoint or with COMMIT.
-//
-// The savepoints have one more cost. They use up a multixact ID each time an event locks a row and
-// then updates it, for example by inserting a child row and updating its parent.
 
 const (
 	statementSavepointName = "idempotency_statement"
@@ -24,9 +21,6 @@ const (
 	// maxSubtransactions is the point at which statements stop getting savepoints. PostgreSQL caches
 	// 64 subtransaction IDs per session, and one session that overflows the cache slows down reads
 	// in all the others. See https://www.postgresql.org/docs/current/subxacts.html.
-	//
-	// The limit can't rule out an overflow. The handler's own transactions still get their
-	// savepoints beyond it, and a replica also counts the statements that were undone.
 	maxSubtransactions = 60
 )
 
