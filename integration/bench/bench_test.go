@@ -4,6 +4,9 @@
 //
 // Implementations take turns of some events each, so that whatever else happens on the machine meets all of them. Compare only
 // figures of one run.
+//
+// docs/performance.md has the main results and describes the hardware. The other results from the
+// same runs are in each benchmark's comment.
 package bench
 
 import (

@@ -29,6 +29,24 @@ const largeScale = 10
 //   - rows-read and buffers come from the server, if it tells.
 //   - peak-MB is explained at [peakMemory].
 //
+// These are results for the postgres store that docs/performance.md leaves out, from one run each.
+// The time of discard-outbox includes a wait of one second.
+//
+//	Job                        Sizes                    Time in ms     Statements   Peak MB
+//	Processing a JSON event    1 → 10 MB                10 → 91        -            3 → 29
+//	Storing an outbox message  10 → 100 MB              330 → 3,600    -            43 → 439
+//	Forwarding it              10 → 100 MB              78 → 890       -            40 → 367
+//	A search without a match   20,000 → 200,000 claims  67 → 230       399 → 687    1 → 4
+//	parked ID                  300 → 3,000 parked       4 → 4          17 → 17      0 → 0
+//	export                     300 → 3,000 parked       31 → 290       22 → 42      5 → 18
+//	dismiss-group              99 → 990 failed          12 → 160       10 → 42      1 → 5
+//	discard-outbox --topic     2,500 → 25,000 messages  1,200 → 2,800  325 → 2,683  12 → 13
+//	purge-calls                2,000 → 20,000 calls     20 → 76        48 → 174     0 → 1
+//
+// Starting 100 handlers took 576 statements, and starting 1,000 took 5,078. The startup checks take
+// about a millisecond of CPU time and up to 10 statements per handler. A metrics scrape took 49
+// statements with either 20,000 or 200,000 claims, and the web UI's overview took 111 and 101.
+//
 // To try other inputs, change the seed:
 //
 //	IDEMPOTENCY_TEST_LONG=1 go test ./integration/bench -run '^$' -bench Interfaces -benchtime=1x -timeout 1h -seed=20270108

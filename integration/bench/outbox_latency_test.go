@@ -36,6 +36,28 @@ import (
 // The outbox deletes each batch before it waits for the next one, so that a crash rarely leaves a
 // lease behind. That takes an extra transaction. The lease is free between batches, so several
 // instances send smaller batches sooner than a single one does.
+//
+// With three instances on MariaDB, the median latency was as follows, with the 99th percentile in
+// parentheses:
+//
+//	Events per second  1         10        100        1,000
+//	Latency            2 ms (3)  2 ms (5)  6 ms (24)  10 ms (36)
+//
+// This was the CPU time per event, with the number of messages per batch in parentheses. Watermill's
+// Forwarder ran on PostgreSQL.
+//
+//	Events per second        1            10          100          1,000
+//	PostgreSQL               12.7 ms (1)  7.7 ms (1)  2.4 ms (3)   1.0 ms (25)
+//	PostgreSQL, 3 instances  27.3 ms (1)  8.7 ms (1)  4.7 ms (2)   1.1 ms (9)
+//	MariaDB                  12.3 ms (1)  8.3 ms (1)  3.5 ms (3)   1.2 ms (25)
+//	MariaDB, 3 instances     20.8 ms (1)  7.5 ms (1)  5.4 ms (2)   1.4 ms (13)
+//	SQLite                   6.0 ms (1)   3.2 ms (1)  2.0 ms (3)   0.7 ms (25)
+//	Forwarder, 1 s polls     4.4 ms (1)   2.0 ms (9)  2.0 ms (63)  0.8 ms (79)
+//	Forwarder, 25 ms polls   52.9 ms (1)  6.7 ms (1)  2.4 ms (3)   1.0 ms (9)
+//
+// The extra transaction accounts for up to a fifth of the CPU time at 100 events per second. With
+// outbox.WithKey, the median latency is within 3 ms of the default ordering's, and the CPU time is
+// within about 30%.
 func BenchmarkOutboxLatency(b *testing.B) {
 	// A log line would break the line of results.
 	logtest.Default()
@@ -59,6 +81,8 @@ func BenchmarkOutboxLatency(b *testing.B) {
 }
 
 // How many round trips does the forwarder of an idle instance make?
+//
+// It made five per second, with either ordering.
 func BenchmarkOutboxIdle(b *testing.B) {
 	for name, order := range map[string]outbox.Option{"total": outbox.WithKey(nil), "keyed": byUUID} {
 		b.Run("order="+name, func(b *testing.B) {

@@ -25,8 +25,9 @@ import (
 //
 // Metrics, retention, pausing, parking and the outbox are all enabled, without outbox.WithKey. Eight
 // events are in flight, and there's no broker. MariaDB runs with multiStatements=true at Read
-// Committed. The manual quotes the median of nine paired rounds, in which the difference in CPU time
-// between the two PostgreSQL stores is within the noise.
+// Committed, and needs more round trips without those settings. The manual quotes the median of nine
+// paired rounds, in which the difference in CPU time between the two PostgreSQL stores is within the
+// noise.
 func BenchmarkProduction(b *testing.B) {
 	const events = 1000
 
@@ -48,6 +49,10 @@ func BenchmarkProduction(b *testing.B) {
 
 // What does an instance with the production setup cost while no events arrive? Metrics aren't
 // scraped. The connections are those that the pool holds at the end, including any from startup.
+//
+// With 1, 10 and 100 handlers, an instance made 7.4, 8.1 and 7.6 round trips per second on
+// PostgreSQL, and 7.4 each time on MariaDB. The outbox accounts for five of them. The number of
+// handlers barely matters, because handlers that use the same store share their polls.
 func BenchmarkProductionIdle(b *testing.B) {
 	onBackends(b, func(b *testing.B, open func(*testing.B) *backend) {
 		b.Helper()

@@ -19,6 +19,8 @@ const scrapedHandlers = 10
 
 // What does a metrics scrape cost in an old service with parking and an outbox? The benchmark also
 // reports the largest error of idempotency_claims. It needs PostgreSQL 15 or later, and MariaDB.
+//
+// With ten handlers, a scrape read the same number of rows for 500,000 claims as for 5 million.
 func BenchmarkScrape(b *testing.B) {
 	// Log lines would break the lines of results.
 	logtest.Default()

@@ -12,6 +12,8 @@ import (
 )
 
 // Which resources does a new event with a random ID take? The figure for the write-ahead log includes all other users of the server.
+//
+// The handler publishes nothing, and 32 events are in flight, each on its own connection.
 func BenchmarkSizing(b *testing.B) {
 	db := setup(b, mostAtOnce, 0)
 	load := process(b, "", mostAtOnce, random(db.middleware(b)))
@@ -39,6 +41,8 @@ func BenchmarkSizing(b *testing.B) {
 // How much space does a claim take on PostgreSQL once retention has replaced all claims several
 // times? The table is vacuumed whenever a fifth of its rows are dead, as autovacuum does by default.
 // A long transaction elsewhere on the server inflates the result.
+//
+// In a new table, a claim took about 260 bytes, including indexes.
 func BenchmarkSizingSteadyState(b *testing.B) {
 	const claims, vacuumsPerPeriod, periods = 50_000, 5, 6
 	const expiring = claims / vacuumsPerPeriod
@@ -86,6 +90,8 @@ func BenchmarkSizingCheckpoint(b *testing.B) {
 
 // How much of an event's CPU time goes into the SHA-256 of its payload? A CPU with SHA instructions
 // is several times faster at this.
+//
+// Hashing doesn't affect round trips, storage or the database's CPU time.
 func BenchmarkSizingSHA256(b *testing.B) {
 	const hashes = 50_000
 

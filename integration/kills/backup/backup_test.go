@@ -1,5 +1,8 @@
 // Package backup_test kills outbox forwarders while pg_dump keeps PostgreSQL from removing the
-// messages they have deleted. With -kills=10, it sends over 100,000 messages.
+// messages they have deleted. It checks that no message is lost or reordered. With ten kills,
+// 110,000 messages pass through:
+//
+//	go test ./integration/kills/backup -v -kills=10
 package backup_test
 
 import (

@@ -18,6 +18,9 @@ import (
 
 // BenchmarkOnce compares an event whose handler uses Once with the same event whose handler makes the call itself. Both take
 // turns, and the ratio is that of the medians.
+//
+// It processes one event at a time, without a broker. The payload is empty, and the handler runs a
+// select instead of inserting a row.
 func BenchmarkOnce(b *testing.B) {
 	for _, latency := range []time.Duration{0, 10 * time.Millisecond, 100 * time.Millisecond} {
 		b.Run(fmt.Sprint("provider=", latency), func(b *testing.B) {

@@ -22,6 +22,14 @@ func TestRoundTrips(t *testing.T) {
 
 // BenchmarkStatementRollback alternates events with and without the option, and reports the median
 // time of each.
+//
+// These are the medians of 101 events with empty payloads, without and with the option. The extra
+// round trips stop after the 60th write.
+//
+//	Inserts  Round trips with postgres  Time with postgres  Time with sqlstore and lib/pq
+//	1        3 → 3                      1.06 → 1.11 ms      1.46 → 1.60 ms
+//	10       12 → 21                    2.9 → 4.1 ms        3.3 → 4.2 ms
+//	200      202 → 262                  30 → 35 ms          34 → 40 ms
 func BenchmarkStatementRollback(b *testing.B) {
 	for _, clientName := range []string{"pgx", "pq"} {
 		for _, writes := range []int{1, 10, 200} {
