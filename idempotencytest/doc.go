@@ -59,9 +59,10 @@
 // doesn't make up payloads, so it only finds ordering bugs if you pass two consecutive events whose
 // order matters.
 //
-// If events succeed individually but fail as an ordered batch, the test fails, unless the error is
-// [idempotency.ErrCallPending]. In an unordered batch, such a failure only costs you the speedup,
-// so the test passes and Run logs the batch's error with the label "slow".
+// If events succeed individually but fail as an ordered batch, the test fails. The exception is
+// [idempotency.ErrCallPending], which [idempotency.Call.Once] normally returns before it makes a
+// new call. If an unordered batch fails in the same way, you only lose the speedup, so the test
+// passes and Run logs the batch's error with the label "slow".
 //
 // # Bugs that crash tests can't find
 //
