@@ -90,7 +90,8 @@ func (r *reader) logCompetitor(other *reader) {
 	}
 
 	line := string(label) + "; if both handlers do the same work, keep only one; " +
-		"otherwise, give the newer handler its own consumer group or queue (see docs/guides/handlers.md#add-a-handler)"
+		"otherwise, give the newer handler its own consumer group or queue (see docs/guides/handlers.md#add-a-handler); " +
+		"this is a false alarm if you wrap the subscriber in code that gives each handler a different topic name"
 	reason := fmt.Errorf("handlers %q and %q both consume from %s", r.Name, other.Name, r.source.Name)
 	r.log(logs.RecordMistake(label, line), reason)
 }
