@@ -62,6 +62,10 @@ type program []section
 // embedded leaves out the [Setup] commands.
 var embedded = table[:len(table)-1]
 
+// ambiguousIDHelp is part of the help of each command that changes one parked event.
+const ambiguousIDHelp = `If ID matches several parked events, the command changes nothing and lists their numbers. To choose
+an event by its number alone, add a plus sign, as in +17.`
+
 // table has every command, in the order of the help.
 var table = program{
 	{title: "Inspect", commands: []command{
@@ -73,32 +77,30 @@ followed by each handler's recent activity. The command fails only if some of th
 read.
 
 The text shows the first 20 entries of each list. With --json, you get up to 1,000 groups of parked
-events and about 10,000 entries of each other list. IsIncomplete is set if something couldn't be
-read or counted, and Problems has a count for each Kind and Name:
+events and about 10,000 entries of each other list. The Go documentation of package operator
+describes the JSON fields.
+
+These are the problems that need attention, by their Kind in the JSON output:
 
   parked-stuck          parked events that won't be retried automatically
-  parked-many           at least 5 failed events, with over 10% of the handler's traffic parked
+  parked-many           5 or more failed events, if over 10% of the handler's traffic is parked
   parked-long           a group of parked events whose oldest has been parked for 30 minutes
   parked-unserved       parked events whose handler hasn't been running for a minute
   parking-full          a message that couldn't be parked in the last minute
   failed                failed events that aren't parked, until they're processed or expire
-  final-failures        a flood of events ended by OnFinalFailure, for up to a day (see Floods)
+  final-failures        a flood of events ended by OnFinalFailure, for up to a day
   uncertain-call        calls that have had no response for 5 minutes
-  unpublished           messages that a handler returned 20 minutes ago, still unpublished
-  outbox                an outbox that's blocked for a minute, or otherwise 5 minutes late
+  unpublished           messages that a handler returned, still unpublished after 20 minutes
+  outbox                an outbox that has been blocked for a minute, or whose oldest waiting or
+                        delayed message is 5 minutes late
   set-aside             set-aside messages, until you resend or discard them
   pause                 a pause that has lasted an hour, or that an instance is ignoring
-  quiet                 a busy handler that has been unusually idle for 10 minutes
+  quiet                 a busy handler that has been idle for 10 minutes, unless it was also idle
+                        at this time yesterday or a week ago
   database-unreachable  no response from the database (the standalone CLI prints only an error)
 
-Once an outbox's oldest message has waited for a minute, its entry under Outboxes has a Cause:
-failing, hung, corrupt, stopped or backlog. A very slow outbox can show as stopped or hung. If the
-service could save the broker's error, Failure has that Error, any EarlierError, and the message's
-Number and Topic. Since and LastSeen say when the message first and last failed. Delayed describes
-the delayed messages, and HasOverdue is set if one is 5 minutes late.
-
-On MySQL and MariaDB, grant SELECT on each outbox's _delayed table, or its messages are left out
-without a warning.`,
+On MySQL and MariaDB, grant your database user SELECT on each outbox's _delayed table, or the
+delayed messages are left out without a warning.`,
 			example: "status",
 		},
 		{
@@ -112,11 +114,18 @@ The search is case-sensitive, and covers subscriber IDs, set-aside messages and 
 but not the ordering keys of processed events. A CloudEvent's ID is its source and id, separated by
 a space.
 
-With --json, each entry has a Kind, and any manual changes under Changes. A processed entry has its
-fields at the top level, while a discarded, failed, parked or call entry has them under Discarded,
-Failed, Parked or Call. A final failure is a failed entry with IsFinalFailure set. It has its
-claim's fields at the top level too, so always check Kind. An event that's left only in the audit
-log, as it is after forget, has no entry.`,
+With --json, the output is a list. Each entry has any manual changes under Changes, and its Kind
+says where the other fields are:
+
+  processed   at the top level
+  discarded   under Discarded
+  failed      under Failed
+  parked      under Parked
+  call        under Call
+
+A final failure is a failed entry with IsFinalFailure set. It has its claim's fields at the top
+level too, so always check Kind. An event that's left only in the audit log, as it is after forget,
+has no entry, so leave out --json to see its changes.`,
 			example: "event order-placed/O-104",
 		},
 		{
@@ -151,8 +160,9 @@ every event in the group, including the messages of parked events, so you can ba
 			details: `Print all of a handler's parked events and their messages as JSON, with payloads in base64. Use it
 to make a backup before you discard events.
 
-The output includes the events that are waiting behind others. The command fails if the subscriber
-ID is unknown or your database user can't read parked events, and so does group --json.`,
+The output is a list with each event under Parked, including the events that are waiting behind
+others. The command fails if your database user can't read parked events. If the subscriber ID is
+unknown, it prints an empty list and fails too. The same goes for group --json.`,
 			example: "export shipping.create-label > parked.json",
 		},
 		{
@@ -171,8 +181,10 @@ contain no payloads, and are deleted along with old claims.`,
 			summary: "list the events that failed permanently, and which have been processed since",
 			details: `With --final-failures, list each event that failed permanently, along with its error and its state:
 failed, forgotten (waiting for a redelivery), processed or discarded. With --json, the error is in
-Position and the state in State. The status command lists only 20 from the last day, and a search for
-an error covers each handler's latest 1,000.`,
+Position and the state in State.
+
+This list is complete, whereas status shows only 20 final failures from the last day, and a search
+for an error covers only each handler's latest 1,000.`,
 			example: "changes shipping.create-label --since 2026-03-01T09:30:00.000Z --final-failures",
 		},
 		{
@@ -181,8 +193,11 @@ an error covers each handler's latest 1,000.`,
 			details: `Show the first message in an outbox, or the message with the given number. OUTBOX is a name from the
 status command. With --json, print the whole message, so you can back it up.
 
-The text shows the first 16 KiB of the payload. You can't look up a delayed message until it has
-moved to the outbox, and its row number in status isn't a message number.`,
+The JSON output is a list with the message under Outbox. The message has its Topic, its UUID, its
+Metadata as an object and its Payload in base64. The text shows the first 16 KiB of the payload.
+
+You can't look up a delayed message until it has moved to the outbox, and its row number in status
+isn't a message number.`,
 			example: "outbox idempotency_outbox 4711",
 		},
 		{
@@ -239,9 +254,10 @@ date in an English locale.`,
 			details: `Ask a running instance to retry a parked event now. If the retry succeeds, any events waiting behind
 it are processed next. ID is the event ID or the parked event's number.
 
-If ID matches several parked events, the command changes nothing and lists their numbers. Write +17
-to match only number 17. With --yes, an ambiguous 17 is taken as the number, since retrying the
-wrong event loses no data.`,
+` + ambiguousIDHelp + `
+
+With --yes, an ID that is both one event's number and another's event ID is taken as the number,
+since retrying the wrong event loses no data.`,
 			example: "retry shipping.create-label order-placed/O-104",
 		},
 		{
@@ -266,8 +282,9 @@ need to fix its data first.`,
 If it succeeds, the others follow in their current order, even if they had run out of retries. If
 it fails, they wait behind it. ID is the event ID or the parked event's number.
 
-To undo the move, run the command on the event that used to be first. If ID matches several parked
-events, the command changes nothing and lists their numbers. Write +17 to match only number 17.`,
+To undo the move, run the command on the event that used to be first.
+
+` + ambiguousIDHelp,
 			example: "run-first shipping.create-label order-placed/O-104",
 		},
 		{
@@ -285,8 +302,9 @@ final newline is undone. In other text, such a change could be deliberate, so it
 --exact to skip these checks.
 
 The retry waits for any earlier parked event with the same ordering key. A redelivery of the
-original is skipped as a duplicate. If ID matches several parked events, the command changes nothing
-and lists their numbers. Write +17 to match only number 17.`,
+original is skipped as a duplicate.
+
+` + ambiguousIDHelp,
 			example: "correct shipping.create-label order-placed/O-104 fixed.json",
 		},
 		{
@@ -296,8 +314,7 @@ and lists their numbers. Write +17 to match only number 17.`,
 Redeliveries of the event are skipped. ID is the event ID or the parked event's number. This can't
 be undone, so to keep a copy, run export first.
 
-If ID matches several parked events, the command changes nothing and lists their numbers. Write +17
-to match only number 17.`,
+` + ambiguousIDHelp,
 			example: "discard-parked shipping.create-label order-placed/O-104",
 		},
 		{
@@ -313,8 +330,7 @@ command. This can't be undone, so to keep a copy, run group --json first.`,
 			details: `Delete a parked event and every event waiting behind it, without processing them. ID is the event ID
 or the parked event's number. This can't be undone, so to keep a copy, run export first.
 
-If ID matches several parked events, the command changes nothing and lists their numbers. Write +17
-to match only number 17.`,
+` + ambiguousIDHelp,
 			example: "discard-key shipping.create-label order-placed/O-104",
 		},
 	}},
@@ -390,12 +406,13 @@ made again if its operation key comes back afterward, so choose AGE as docs/tabl
 While events are unfinished, AGE is counted back from the oldest one. Without --yes, the command
 first shows how many records it would delete.
 
-A call's age starts again when it's retried or you enter its response. The unfinished work that
-holds AGE back is a parked or failed event, a call without a response, a paused handler, or a resume
-or forget within AGE, in any handler that shares the tables.
+An event is unfinished while it's parked or failed. A call without a response, a paused handler,
+and a resume or forget within AGE hold AGE back in the same way. This applies to every handler that
+shares the tables. A call's age starts again when it's retried or you enter its response.
 
-The command deletes nothing if a failed event has failed more than once (attempts by Watermill's
-Retry count) or a handler has too many failed events to list, so replay or dismiss those first.
+The command deletes nothing if a failed event has failed more than once, or if a handler has too
+many failed events to list, so replay or dismiss those events first. Each attempt by Watermill's
+Retry middleware counts as a failure.
 
 The service can keep running, and if the command is interrupted, you can run it again. Your database
 user needs SELECT on the library's tables, DELETE on idempotency_call and INSERT on
@@ -418,6 +435,9 @@ refused message's number. FILE is read and checked as it is for the correct comm
 to 16 MiB.
 
 The old payload isn't kept, so to keep a copy, run outbox OUTBOX NUMBER --json first.
+
+If the broker's error is a timeout, the broker may have stored the original after all. A protected
+consumer then reports the corrected copy as a conflict.
 
 With --topic, redirect all of a topic's waiting messages. If that changes their ordering key,
 because you key the outbox by topic, the new topic's own messages may go out before or between them.`,
@@ -446,11 +466,12 @@ command is interrupted, run it again.`,
 		{
 			usage: "resend OUTBOX_aside NUMBER [FILE]", flags: "--to --exact --yes --no-payloads", Run: Operator.Correct,
 			summary: "put a set-aside message at the end of its outbox, corrected or not",
-			details: `Put a set-aside message, or all of a topic's, at the end of the outbox. Each keeps its UUID, event ID
-and metadata. FILE and --to correct the message as they do for correct-outbox.
+			details: `Put a set-aside message, or all of a topic's, at the end of the outbox. Each keeps its UUID,
+event ID and metadata. FILE and --to correct the message as they do for correct-outbox.
 
-A resent message gets a new number, and --topic goes by number. So if you have to set a message
-aside again, resend it before the rest of its topic. If the command is interrupted, run it again.`,
+With --topic, the messages are resent in the order of their numbers. A resent message gets a new
+number, so if you have to set it aside again, resend it before the rest of its topic. If the command
+is interrupted, run it again.`,
 			example: "resend idempotency_outbox_aside 4711",
 		},
 		{
@@ -471,14 +492,14 @@ the name.
 With --topic, the command counts the messages, asks, and deletes only those that it counted. It
 skips rows that it can't decode, and fails if it finds no messages. Your service can keep running,
 so messages may still go out in the meantime. Topics aren't indexed, so a large backlog takes
-minutes. If the command is interrupted, run it again, and keep the first saved file, since a second
-one won't have the messages that are already gone.
+minutes.
 
---save writes a new file that only you can read, before the prompt, so you can answer no and keep
-the copy. In a container, save to a mounted volume. The file has the format of outbox --json, with
-payloads in base64. Delayed messages come first, so it isn't in delivery order. Each of those has
-its due time in DueAt and in its metadata, and keeps that time if you publish it again through an
-outbox that has WithDelays.
+--save writes the file before the prompt, so you can answer no and keep the copy. Only you can read
+the file. In a container, save to a mounted volume. The Go documentation of package operator
+describes the file's format.
+
+If the command is interrupted, run it again. If you used --save, choose another file name and keep
+the first file, since the second won't have the messages that are already gone.
 
 For --topic, your database user needs SELECT and DELETE on the outbox and its _delayed table. On
 PostgreSQL, grant UPDATE on the outbox too, or a second instance may resend messages that are being
