@@ -46,7 +46,7 @@ func (c *course) mayHaveMissedItsCommit() bool {
 }
 
 // mayHaveLostItsAnswer reports whether the provider has not answered the event's call, or a fault has kept the result from being saved.
-// These cases are in docs/guides/payments.md and docs/limits.md.
+// These cases are in docs/guides/payments.md.
 func (c *course) mayHaveLostItsAnswer() bool {
 	return c.saw(unanswered, c.payment) || c.wasLockedOut() || slices.ContainsFunc(c.find(asked, c.payment), func(ask entry) bool {
 		// An instance can have several copies of an event at once, and the history does not show which of them has asked.
@@ -90,7 +90,7 @@ func (c *course) mayHaveFailedToSave(ask, open entry) bool {
 // mayFail reports whether the manual lets the event become a dead letter, or stay parked until a person acts.
 func (c *course) mayFail() bool {
 	isAtFault := c.hasUsedItsRetries() || c.hasTwin() || c.age > replayHorizon
-	// These cases are in payments.md, outbox.md, production.md and limits.md. The rules on calls judge whether one may be uncertain.
+	// These cases are all documented. The rules on calls judge whether one may be uncertain.
 	isUncertain := c.hasFailedWith(idempotency.ErrUncertain)
 	isRefusedByBroker := c.saw(refused, c.subject) && c.hasFailedWith(idempotency.ErrUnpublishable)
 	hasHung := c.has(timeout) && c.hasFailedWith(context.DeadlineExceeded) && c.mayHaveBeenHeldUp()
@@ -98,7 +98,7 @@ func (c *course) mayFail() bool {
 }
 
 // mayBeAbandoned reports whether parking has given up on retries that never ended, after as many faults since the last one that did.
-// A fault can end a retry before the router sees it, as docs/troubleshooting.md says.
+// A fault can end a retry before the router sees it.
 func (c *course) mayBeAbandoned() bool {
 	const maxAbandoned = 5
 	return slices.ContainsFunc(c.find(stuck, c.subject), func(wait entry) bool {
@@ -181,7 +181,7 @@ func (c *course) hasFailedDuringCut() bool {
 }
 
 // wasHalfDoneAndNotParked reports whether parking has refused an event whose handler had committed part of its work. A redelivery would
-// hide that event as a duplicate, so docs/troubleshooting.md leaves it to the dead-letter queue.
+// hide that event as a duplicate, so the library leaves it to the dead-letter queue.
 func (c *course) wasHalfDoneAndNotParked() bool {
 	// An event that has used up its hold is not retried, so only the log shows that parking was full.
 	wasFull := slices.ContainsFunc(c.all(logged), func(e entry) bool { return e.blames(parked.ErrFull) })

@@ -129,7 +129,7 @@ var (
 	// The handler succeeds, but a deferred constraint makes the database refuse the COMMIT. MariaDB has no such constraints.
 	refusedCommits = toggle("refused-commits").onlyIf(func(s setup) bool { return s[store] != "mariadb" })
 	// The handler executes COMMIT on the driver's connection, where the store can't refuse it, and then fails.
-	// docs/limits.md admits a loss if a crash or a second consumer comes before the claim is withdrawn.
+	// docs/guides/one-transaction.md admits a loss if a crash or a second consumer comes before the claim is withdrawn.
 	earlyCommits = toggle("early-commits").onlyIf(func(s setup) bool {
 		// Only the first instance withdraws the claim, and only while it may hold the message.
 		isWithdrawalSlow := s.has(badDatabase) || s[store] == "sqlite" && s.has(backlog) && s.has(slowEvents)

@@ -101,7 +101,7 @@ func (c *course) lacksWork() bool {
 }
 
 // isCutShort reports whether a handler's context has ended during the grace period of a shutdown,
-// without another reason such as its Timeout or the longest hold. See docs/troubleshooting.md.
+// without another reason such as its Timeout or the longest hold. See docs/guides/shutdown.md.
 func (c *course) isCutShort(end entry) bool {
 	isInGracePeriod := c.hasShutDownBy(end.actor, end.at) && !c.hasShutDownBy(end.actor, end.at-grace)
 	hasCrashed := slices.ContainsFunc(c.all(crashed), func(e entry) bool { return e.actor == end.actor })
