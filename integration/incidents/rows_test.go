@@ -3,9 +3,7 @@ package incidents
 import (
 	"context"
 	"fmt"
-	"maps"
 	"net/url"
-	"slices"
 	"strings"
 	"testing"
 
@@ -478,7 +476,7 @@ func childTableIsInAnotherSchema(d *drill) {
 	d.exec(`create schema shipping;
 		create table shipping.item (label_id int references label on delete cascade) partition by list (label_id);
 		create table shipping.other_item partition of shipping.item default`)
-	d.export("PGOPTIONS=" + find(d.t, "PGOPTIONS='(-c search_path=shipping,.*?)'", wholeManual(d.t)))
+	d.export("PGOPTIONS=" + manualtest.Find(d.t, "PGOPTIONS='(-c search_path=shipping,.*?)'"))
 	d.deliver(labels, insert, "a", "b")
 
 	d.createSchema()
@@ -509,17 +507,6 @@ func onlyRecentConflictsCount(d *drill) {
 	// The check must also work for a service that has no table for parking.
 	d.exec("alter table idempotency_parked rename to hidden")
 	d.finish([]string{labels}, "old", "a")
-}
-
-// wholeManual returns the text of all pages, for what a sentence shows rather than a block.
-func wholeManual(t *testing.T) string {
-	t.Helper()
-	pages := manualtest.Pages(t)
-	var text strings.Builder
-	for _, name := range slices.Sorted(maps.Keys(pages)) {
-		text.WriteString(pages[name])
-	}
-	return text.String()
 }
 
 // drill is a recovery without a broker or a running service, which keeps it cheap. It hands events straight to the middleware.

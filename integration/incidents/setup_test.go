@@ -7,14 +7,22 @@ import (
 	"strings"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 )
 
 // The other drills set runbookVariables themselves, so this one checks that a reader ends up with the same values.
 func variablesAreExported(d *drill) {
-	// No block sets the first variable. The comment in put-back.sql tells the reader how to choose it.
-	script := []string{"export PUT_BACK_SQL=none"}
-	for _, name := range []string{"SINCE", "TABLES", "DOWNSTREAM_TABLES", "CALL_NAME"} {
-		script = append(script, d.block("export "+name+"="))
+	putBack := string(must(os.ReadFile(filepath.Join(scriptsDir, "put-back.sql"))))
+	script := []string{find(d.t, `"(export PUT_BACK_SQL=.*?)"`, putBack)}
+
+	// A reader runs all of these blocks in one session, so a later one mustn't overwrite an earlier value.
+	onlyExports := regexp.MustCompile(`^(export .*\n)+$`)
+	for _, block := range manualtest.Blocks(d.t, "sh", "export ") {
+		isRunbook := block.Page == "docs/guides/recover.md" || block.Page == "docs/guides/replay.md"
+		if isRunbook && onlyExports.MatchString(block.Code) {
+			script = append(script, block.Code)
+		}
 	}
 	file := d.writeFile("exports.sh", strings.Join(append(script, "env"), "\n"))
 
