@@ -31,8 +31,7 @@ func checkPlaceholder(id string) error {
 	if !isPlaceholder(id) {
 		return nil
 	}
-	return fmt.Errorf("the value %.40q is a placeholder; "+
-		"have the producer give each event its own ID, and resend this one", id)
+	return fmt.Errorf("the value %.40q is a placeholder; have the producer give each event its own ID", id)
 }
 
 func isPlaceholder(id string) bool {
