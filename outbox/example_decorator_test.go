@@ -1,4 +1,4 @@
-package outbox_test //nolint:testableexamples // The example only shows how to wrap the publisher.
+package outbox_test
 
 import (
 	"log"
@@ -11,7 +11,7 @@ import (
 
 // A decorator that reads the message's context has to wrap the outbox's publisher, so that it runs
 // before the message is stored.
-func ExamplePublisher_decorator() {
+func ExamplePublisher_decorator() { //nolint:testableexamples // It only shows how to wrap the publisher.
 	type correlationKey struct{}
 	var publisher *outbox.Publisher // Use the result of OpenPublisher.
 

@@ -32,7 +32,7 @@ func TestJobSucceedsOnlyIfItsMessagesHaveLeft(t *testing.T) {
 		down := jobBroker(func(int) error { return errors.New("the broker is down") })
 		var sent atomic.Int64
 		far := jobBroker(func(messages int) error {
-			time.Sleep(time.Duration(messages) * 70 * time.Millisecond)
+			<-time.After(time.Duration(messages) * 70 * time.Millisecond)
 			sent.Add(int64(messages))
 			return nil
 		})

@@ -36,7 +36,7 @@ func Root() string {
 }
 
 // Pages returns the text of each Markdown page by its path from the repository's root.
-func Pages(t testing.TB) map[string]string {
+func Pages(t *testing.T) map[string]string {
 	t.Helper()
 	root := os.DirFS(Root())
 	pages := make(map[string]string)
@@ -54,7 +54,7 @@ func Pages(t testing.TB) map[string]string {
 }
 
 // Blocks returns the blocks in a language that contain all the texts, sorted by page and line.
-func Blocks(t testing.TB, language string, texts ...string) []CodeBlock {
+func Blocks(t *testing.T, language string, texts ...string) []CodeBlock {
 	t.Helper()
 	pages := Pages(t)
 	var blocks []CodeBlock
@@ -71,7 +71,7 @@ func Blocks(t testing.TB, language string, texts ...string) []CodeBlock {
 
 // Block returns the code in a language that contains all the texts. The test fails if there's no
 // such block, or if several with different code match.
-func Block(t testing.TB, language string, texts ...string) string {
+func Block(t *testing.T, language string, texts ...string) string {
 	t.Helper()
 	blocks := Blocks(t, language, texts...)
 	require.NotEmpty(t, blocks, "the manual has no %s block with %q", language, texts)
@@ -86,7 +86,7 @@ func Block(t testing.TB, language string, texts ...string) string {
 
 // Find returns the first group of a pattern, for advice that the manual gives outside a code block.
 // The test fails if nothing matches, or if the manual gives different advice in two places.
-func Find(t testing.TB, pattern string) string {
+func Find(t *testing.T, pattern string) string {
 	t.Helper()
 	advice := regexp.MustCompile(pattern)
 	found := make(map[string]bool)
