@@ -75,7 +75,7 @@ func ExampleCall_Once_loggingErrors() {
 		},
 	}
 
-	idem, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithSubscriberID("shipping"))
+	idem, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithSubscriberID("shipping"), idempotency.WithRetries(0))
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -87,7 +87,12 @@ func ExampleCall_Once_loggingErrors() {
 	if _, err := notify(message.NewMessage("order-shipped", []byte("O-104"))); err != nil {
 		log.Fatal(err)
 	}
-	// Output: sending the email for O-104
+
+	// A message without an order has no operation key, which is a real failure.
+	_, _ = notify(message.NewMessage("order-missing", nil))
+	// Output:
+	// sending the email for O-104
+	// handler failed: idempotency: call "shipping.email/": invalid operation key: the value is empty
 }
 
 // The provider charges the card, but its response is lost. Calling Do again could charge the card twice, so the

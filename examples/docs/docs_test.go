@@ -84,8 +84,10 @@ func TestManualAndWorkflowsNameTheRequiredGoVersion(t *testing.T) {
 	required := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(readFile(t, filepath.Join(root, "go.mod")))[1]
 	texts := manualtest.Pages(t)
 	delete(texts, "CHANGELOG.md")
+	require.Contains(t, readFile(t, filepath.Join(root, "go.work")), "go "+required)
 	for _, name := range []string{".github/workflows/ci.yml", ".github/workflows/parts.yml"} {
 		texts[name] = readFile(t, filepath.Join(root, name))
+		require.Contains(t, texts[name], "golang:"+required, name)
 	}
 	version := regexp.MustCompile(`(?:\bGo\s|golang:)(1\.\d+)`)
 
@@ -93,6 +95,18 @@ func TestManualAndWorkflowsNameTheRequiredGoVersion(t *testing.T) {
 	for name, text := range texts {
 		for _, match := range version.FindAllStringSubmatch(text, -1) {
 			require.Equal(t, required, match[1], "%s has %q", name, match[0])
+		}
+	}
+}
+
+func TestManualListsTheServersOfTheComposeFile(t *testing.T) {
+	t.Parallel()
+	page := manualtest.Pages(t)["docs/versions.md"]
+	services := readFile(t, filepath.Join(root, "integration/services/compose.yml"))
+
+	for _, image := range regexp.MustCompile(`image: (?:\w+/)?(\w+):(\d+(?:\.\d+)?)`).FindAllStringSubmatch(services, -1) {
+		if !regexp.MustCompile(`(?im)^\| ` + image[1] + `\w* \|.* ` + regexp.QuoteMeta(image[2]) + `\b`).MatchString(page) {
+			t.Errorf("docs/versions.md lacks %s %s", image[1], image[2])
 		}
 	}
 }
