@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,12 +14,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
-// jobBroker stands for the publisher of a broker.
-type jobBroker func(messages int) error
-
-func (f jobBroker) Publish(_ string, messages ...*message.Message) error { return f(len(messages)) }
-func (jobBroker) Close() error                                           { return nil }
-
 // The broker is so far away that Shutdown alone would leave most messages behind.
 func TestJobSucceedsOnlyIfItsMessagesHaveLeft(t *testing.T) {
 	t.Parallel()
@@ -29,13 +22,12 @@ func TestJobSucceedsOnlyIfItsMessagesHaveLeft(t *testing.T) {
 		s := setup(t)
 		ctx, giveUp := context.WithCancel(t.Context())
 		defer giveUp()
-		down := jobBroker(func(int) error { return errors.New("the broker is down") })
-		var sent atomic.Int64
-		far := jobBroker(func(messages int) error {
-			<-time.After(time.Duration(messages) * 70 * time.Millisecond)
-			sent.Add(int64(messages))
+		down, far := newBroker(), newBroker()
+		down.refuse = func(*message.Message) error { return errors.New("the broker is down") }
+		far.refuse = func(*message.Message) error {
+			<-time.After(70 * time.Millisecond)
 			return nil
-		})
+		}
 
 		err := runJob(ctx, s.db, down, func(message.Publisher) error {
 			s.publish(t, slices.Repeat([]string{"O-104"}, orders)...)
@@ -46,6 +38,6 @@ func TestJobSucceedsOnlyIfItsMessagesHaveLeft(t *testing.T) {
 
 		noWork := func(message.Publisher) error { return nil }
 		require.NoError(t, runJob(t.Context(), s.db, far, noWork, outbox.WithSchema(s.schema)))
-		require.EqualValues(t, orders, sent.Load())
+		require.Len(t, far.messages, orders)
 	})
 }

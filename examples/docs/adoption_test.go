@@ -24,7 +24,7 @@ func TestFirstAdoptionLeavesFailureHandlingAlone(t *testing.T) {
 
 	before := r.sendTestEvents("O-1 O-1 O-2")
 	r.insert(beforeRepositories, r.block(firstInstall))
-	r.replace("db := ", "db := store.DB()")
+	r.replace("db := ", r.block("db := store.DB()"))
 	after := r.sendTestEvents("O-1 O-2")
 
 	const failingAttempt = "calling the carrier for broken"

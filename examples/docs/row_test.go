@@ -101,7 +101,7 @@ func (r *reader) follow(check func(program program, run string), pages []page) {
 
 func (r *reader) install() {
 	r.insert(beforeRepositories, r.block(firstInstall))
-	r.replace("db := ", "db := store.DB()")
+	r.replace("db := ", r.block("db := store.DB()"))
 	r.isProtected, r.promised["label"] = true, once
 }
 

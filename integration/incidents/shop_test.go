@@ -316,14 +316,9 @@ func (s *shop) confirm(block string, variables ...string) string {
 	return out
 }
 
-// block returns the manual's shell block that consists of the text, or else the only one that contains it.
+// block returns the manual's shell block with the text.
 func (s *shop) block(text string) string {
 	s.t.Helper()
-	for _, block := range manualtest.Blocks(s.t, "sh", text) {
-		if block.Code == text+"\n" {
-			return block.Code
-		}
-	}
 	return manualtest.Block(s.t, "sh", text)
 }
 

@@ -29,16 +29,12 @@ type CodeBlock struct {
 	Code     string
 }
 
-// Root returns the repository's root.
-func Root() string {
-	_, file, _, _ := runtime.Caller(0)
-	return filepath.Join(filepath.Dir(file), "../../..")
-}
-
 // Pages returns the text of each Markdown page by its path from the repository's root.
 func Pages(t *testing.T) map[string]string {
 	t.Helper()
-	root := os.DirFS(Root())
+	_, file, _, _ := runtime.Caller(0)
+	root := os.DirFS(filepath.Join(filepath.Dir(file), "../../.."))
+
 	pages := make(map[string]string)
 	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "examples/*.md"} {
 		names, err := fs.Glob(root, pattern)
@@ -69,12 +65,19 @@ func Blocks(t *testing.T, language string, texts ...string) []CodeBlock {
 	return blocks
 }
 
-// Block returns the code in a language that contains all the texts. The test fails if there's no
-// such block, or if several with different code match.
+// Block returns the code in a language that contains all the texts. A block that consists of just
+// one of the texts wins, since nothing else could tell it from a longer one. Otherwise, the test
+// fails if there's no such block, or if several with different code match.
 func Block(t *testing.T, language string, texts ...string) string {
 	t.Helper()
 	blocks := Blocks(t, language, texts...)
 	require.NotEmpty(t, blocks, "the manual has no %s block with %q", language, texts)
+
+	for _, block := range blocks {
+		if slices.Contains(texts, strings.TrimSuffix(block.Code, "\n")) {
+			return block.Code
+		}
+	}
 
 	first := blocks[0]
 	for _, other := range blocks[1:] {
