@@ -71,22 +71,18 @@ func (r *bufferedRows) Scan(dest ...any) error {
 
 	if len(dest) == 1 {
 		if scanner, ok := dest[0].(pgx.RowScanner); ok {
-			r.err = scanner.ScanRow(r)
-			return r.err
+			return r.keep(scanner.ScanRow(r))
 		}
 	}
 
 	if r.current == nil {
-		r.err = cmp.Or(r.err, errNoCurrentRow)
-		return r.err
+		return r.keep(cmp.Or(r.err, errNoCurrentRow))
 	}
-
-	r.err = r.decoder.scan(r.fields, r.current, dest)
-	return r.err
+	return r.keep(r.decoder.scan(r.fields, r.current, dest))
 }
 
 func (r *bufferedRows) Values() ([]any, error) {
-	if len(r.current) < len(r.fields) {
+	if r.err != nil || len(r.current) < len(r.fields) {
 		return nil, cmp.Or(r.err, errNoCurrentRow)
 	}
 
@@ -110,6 +106,12 @@ func (r *bufferedRows) Values() ([]any, error) {
 		}
 	}
 	return values, nil
+}
+
+// keep returns err, and saves it for Err unless there's an earlier one.
+func (r *bufferedRows) keep(err error) error {
+	r.err = cmp.Or(r.err, err)
+	return err
 }
 
 func (r *bufferedRows) Close() {
@@ -182,7 +184,8 @@ func (r firstRow) Scan(dest ...any) error {
 	defer r.rows.Close()
 
 	if r.rows.Next() {
-		return r.rows.Scan(dest...)
+		_ = r.rows.Scan(dest...) // Err also has an error that a RowScanner has swallowed.
+		return r.rows.Err()
 	}
 	if err := r.rows.Err(); err != nil {
 		return err

@@ -128,3 +128,40 @@ func TestLargeResultAllocatesNothingPerRow(t *testing.T) {
 		return nil
 	}))
 }
+
+type swallowingScanner struct{}
+
+func (swallowingScanner) ScanRow(rows pgx.Rows) error {
+	_ = rows.Scan(nil, new(int))
+	return nil
+}
+
+func TestFailedScanIsKeptAsOnThePool(t *testing.T) {
+	t.Parallel()
+	b := open(t, pgtest.Config(t, 2))
+	const query = "select g, 'x'::text from generate_series(1, 3) g"
+
+	for name, then := range map[string]func(rows pgx.Rows){
+		"Scan":       func(rows pgx.Rows) { _ = rows.Scan(new(int), nil) },
+		"RowScanner": func(rows pgx.Rows) { _ = rows.Scan(swallowingScanner{}) },
+		"Values":     func(rows pgx.Rows) { _, _ = rows.Values() },
+	} {
+		read := func(rows pgx.Rows, err error) string {
+			require.NoError(t, err)
+			defer rows.Close()
+
+			require.True(t, rows.Next())
+			require.Error(t, rows.Scan(nil, new(int)))
+			then(rows)
+			require.False(t, rows.Next(), name)
+			require.Error(t, rows.Err(), name)
+			return rows.Err().Error()
+		}
+
+		_ = b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
+			require.Equal(t, read(b.pool.Query(ctx, query)), read(tx.Query(ctx, query)), name)
+			require.Equal(t, b.pool.QueryRow(ctx, query).Scan(swallowingScanner{}), tx.QueryRow(ctx, query).Scan(swallowingScanner{}))
+			return idempotency.Permanent(errors.New("leave the event unclaimed"))
+		})
+	}
+}

@@ -18,6 +18,9 @@ type bufferedRows struct {
 
 	// err is the error that followed the last row. It's cleared once the handler has received it.
 	err error
+
+	// closed comes from [handlertx.EventTx.WatchRows], and may be nil.
+	closed func(hasUnread bool)
 }
 
 var _ proxyRows = (*bufferedRows)(nil)
@@ -110,6 +113,9 @@ func (r *bufferedRows) NextResultSet() error {
 // Close implements [driver.Rows]. It returns the pending error if the handler stopped reading
 // before it.
 func (r *bufferedRows) Close() error {
+	if r.closed != nil {
+		r.closed(len(r.remaining) > 0 || len(r.laterSets) > 0)
+	}
 	return r.takeError()
 }
 

@@ -110,6 +110,8 @@ func (s *statement) queryBuffered(ctx context.Context, args []any) (driver.Rows,
 	if err != nil && !isErrorInRows {
 		return nil, err
 	}
+
+	rows.closed = s.conn.eventTx.WatchRows(ctx, s.conn.source)
 	return s.conn.withDriverScans(rows, rows.scanWithDriver(source)), nil
 }
 

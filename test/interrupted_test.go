@@ -59,12 +59,6 @@ var unaware = map[string]func(ctx context.Context){
 		}
 		<-time.After(slowWork)
 	},
-	"HasFinishedWithTheDeadline": func(ctx context.Context) {
-		request, cancel := context.WithCancel(ctx)
-		_, _ = request.Deadline()
-		cancel()
-		<-time.After(slowWork)
-	},
 	"HasFinishedWithADerivedContext": func(ctx context.Context) {
 		_ = lookUp(ctx, step)
 		_ = lookUp(context.WithValue(ctx, traceKey{}, 1), step)
@@ -115,13 +109,13 @@ func TestInterruptedHandler(t *testing.T) {
 			require.Empty(t, dead.uuids())
 		})
 
+		// The Timeout would expire in every attempt, and none of this work is ours.
 		inBubble(t, name+"/Timeout", func(t *testing.T) {
 			b, runs, dead := interrupt(t, true, work)
 
-			require.Empty(t, b.store.Effects())
-			require.Equal(t, 4, *runs, "the first run and three retries")
-			require.Len(t, dead.uuids(), 1)
-			require.Regexp(t, `a Timeout.*context\.WithoutCancel`, dead.metadata(middleware.ReasonForPoisonedKey)[0])
+			require.Len(t, b.store.Effects(), 1)
+			require.Equal(t, 1, *runs)
+			require.Empty(t, dead.uuids())
 		})
 	}
 
@@ -137,22 +131,13 @@ func TestInterruptedHandler(t *testing.T) {
 		}
 	}
 
-	inBubble(t, "PutsTheDeadlineOnASocket", func(t *testing.T) {
-		b, _, dead := interrupt(t, true, func(ctx context.Context) {
-			deadline, _ := ctx.Deadline()
-			<-time.After(time.Until(deadline))
-		})
-
-		require.Empty(t, b.store.Effects())
-		require.Len(t, dead.uuids(), 1)
-	})
-
-	inBubble(t, "ByATimeoutInsideTheTransaction", func(t *testing.T) {
+	inBubble(t, "NotByATimeoutInsideTheTransaction", func(t *testing.T) {
 		b := setup(t, subscriber)
 
 		_, err := b.Middleware.Middleware(middleware.Timeout(time.Second)(skipsOnError(slowWork)))(order("1"))
 
-		require.ErrorContains(t, err, cutShort)
+		require.NoError(t, err)
+		require.Len(t, b.store.Effects(), 1)
 	})
 
 	inBubble(t, "NotByItsOwnShorterTimeout", func(t *testing.T) {

@@ -296,7 +296,7 @@ func requireSingleEvents(t *testing.T, s *service, reason string) {
 	require.Contains(t, lines[0], reason)
 }
 
-// The last event's write is refused because of a context that's derived from its own.
+// The last event's write is refused because the batch's Timeout has expired.
 func testSwallowedTimeout(t *testing.T, d dbtest.Driver) {
 	subject := d.Open(t)
 	subject.Backend = subject.With(t, sqlstore.WithStatementRollback())
@@ -309,12 +309,11 @@ func testSwallowedTimeout(t *testing.T, d dbtest.Driver) {
 		router.AddMiddleware(middleware.Timeout(callTimeout))
 		idempotency.AddBatchHandler(router, "ship", "orders", s, func(msgs []*message.Message) error {
 			for i, msg := range msgs {
-				ctx, cancel := context.WithTimeout(msg.Context(), time.Hour)
+				ctx := msg.Context()
 				if i == 2 {
 					<-ctx.Done()
 				}
 				_ = b.exec(ctx, insert(msg.UUID))
-				cancel()
 			}
 			return nil
 		})

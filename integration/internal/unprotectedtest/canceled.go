@@ -21,13 +21,17 @@ import (
 // ends. Each driver watches the context in its own way, and most close the connection to cancel.
 func RunCanceledStatements(t *testing.T, drivers dbtest.Drivers) {
 	drivers.RunEach(t, dbtest.Scenarios{
-		"ByAnErrgroup":         testCanceledByAnErrgroup,
-		"ByAShutdownOrTimeout": testSwallowedCancellation,
-		"AfterTheStatements":   testSlowCallAfterStatements,
-		"ByASwallowedTimeout":  testRetriesLimitSwallowedQueryTimeouts,
+		"ByAnErrgroup":        testCanceledByAnErrgroup,
+		"ByAShutdown":         testSwallowedCancellation,
+		"ByATimeout":          testTimeout,
+		"AfterTheStatements":  testSlowCallAfterStatements,
+		"ByASwallowedTimeout": testRetriesLimitSwallowedQueryTimeouts,
 	})
 	drivers.Run(t, dbtest.Scenarios{"OnEveryRun": testRetriesLimitInterruptedRuns})
-	drivers.Only("PostgreSQL MySQL").RunEach(t, dbtest.Scenarios{"ByAnOutage": testCanceledByAnOutage})
+	drivers.Only("PostgreSQL MySQL").RunEach(t, dbtest.Scenarios{
+		"ByAnOutage":        testCanceledByAnOutage,
+		"ByTheirOwnTimeout": testOwnTimeoutIsNamed,
+	})
 	drivers.Only("pgxpool").Run(t, dbtest.Scenarios{"BeforeAnOutage": testCanceledBeforeAnOutage})
 }
 

@@ -217,14 +217,12 @@ func testSwallowedCancellation(t *testing.T, d dbtest.Driver) {
 
 		for wantRuns, handlers := range map[int]map[string]slowHandler{1: finishingHandlers, 2: interruptedHandlers} {
 			for name, handler := range handlers {
-				for _, isTimeout := range []bool{false, true} {
-					runs := db.process(t, isTimeout, func(ctx context.Context, callAPI func(context.Context)) {
-						handler(ctx, write, callAPI)
-					})
+				runs := db.process(t, false, func(ctx context.Context, callAPI func(context.Context)) {
+					handler(ctx, write, callAPI)
+				})
 
-					require.Equal(t, 2, db.takeLabels(t), "%s, timeout: %t", name, isTimeout)
-					require.Equal(t, wantRuns, runs, "%s, timeout: %t", name, isTimeout)
-				}
+				require.Equal(t, 2, db.takeLabels(t), name)
+				require.Equal(t, wantRuns, runs, name)
 			}
 		}
 	})
@@ -339,19 +337,17 @@ func testRetriesLimitInterruptedRuns(t *testing.T, d dbtest.Driver) {
 		db := open(t, d)
 		write := func(ctx context.Context) { _ = db.write(ctx) }
 
-		for _, name := range []string{"second write is refused", "call comes last"} {
-			runs := 0
-			isAcked, err := db.runInstance(t, name, handlerTimeout, func(ctx context.Context, _ func()) {
-				runs++
-				interruptedHandlers[name](ctx, write, slowCall)
-			})
+		runs := 0
+		isAcked, err := db.runInstance(t, "1", handlerTimeout, func(ctx context.Context, _ func()) {
+			runs++
+			interruptedHandlers["second write is refused"](ctx, write, slowCall)
+		})
 
-			require.False(t, isAcked, name)
-			require.Equal(t, firstRunAndRetries, runs, name)
-			require.Zero(t, db.takeLabels(t), name)
-			require.ErrorContains(t, err, "Timeout", name)
-			require.ErrorContains(t, err, "context.WithoutCancel", name)
-		}
+		require.False(t, isAcked)
+		require.Equal(t, firstRunAndRetries, runs)
+		require.Zero(t, db.takeLabels(t))
+		require.ErrorContains(t, err, "Timeout")
+		require.ErrorContains(t, err, "context.WithoutCancel")
 	})
 }
 

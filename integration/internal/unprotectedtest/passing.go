@@ -104,12 +104,14 @@ func testEndedContext(t *testing.T, d dbtest.Driver) {
 	d.Simulate(t, func(t *testing.T) {
 		db := openWithStatementRollback(t, d)
 
-		for _, isTimeout := range []bool{false, true} {
-			for name, handler := range interruptedHandlers {
-				require.Equal(t, 2, db.deliverTwice(t, isTimeout, handler), name)
-				require.Equal(t, 2, db.takeLabels(t), name)
-			}
+		for name, handler := range interruptedHandlers {
+			require.Equal(t, 2, db.deliverTwice(t, false, handler), name)
+			require.Equal(t, 2, db.takeLabels(t), name)
+		}
+		require.Equal(t, 2, db.deliverTwice(t, true, interruptedHandlers["second write is refused"]))
+		require.Equal(t, 2, db.takeLabels(t))
 
+		for _, isTimeout := range []bool{false, true} {
 			for name, handler := range finishingHandlers {
 				require.Equal(t, 1, db.deliverTwice(t, isTimeout, handler), name)
 				require.Equal(t, 2, db.takeLabels(t), name)
@@ -118,18 +120,20 @@ func testEndedContext(t *testing.T, d dbtest.Driver) {
 	})
 }
 
-// Without Install, a Timeout that's added after the middleware runs inside the transaction, where
-// there's no telling whether the handler has noticed it.
+// Without Install, a Timeout that's added after the middleware runs inside the transaction.
 func testInnerTimeout(t *testing.T, d dbtest.Driver) {
 	d.Simulate(t, func(t *testing.T) {
 		db := openWithStatementRollback(t, d)
 		idem, err := idempotency.New(db.store, idempotency.WithSubscriberID(withOption), idempotency.WithLogger(watermill.NopLogger{}))
 		require.NoError(t, err)
 
-		for _, handler := range []slowHandler{
-			finishingHandlers["everything is detached"],
-			interruptedHandlers["second write is refused"],
-		} {
+		handlers := map[int]slowHandler{1: finishingHandlers["everything is detached"]}
+		if d == dbtest.PGXPool {
+			// database/sql refuses a statement with this Timeout's context without a trace.
+			handlers[2] = interruptedHandlers["second write is refused"]
+		}
+
+		for wantRuns, handler := range handlers {
 			runs := 0
 			write := func(ctx context.Context) { _ = db.write(ctx) }
 			callAPI := func(ctx context.Context) {
@@ -145,7 +149,7 @@ func testInnerTimeout(t *testing.T, d dbtest.Driver) {
 
 			require.NoError(t, dbtest.ErrorOf(handle(message.NewMessage(watermill.NewUUID(), nil))))
 
-			require.Equal(t, 2, runs)
+			require.Equal(t, wantRuns, runs)
 			require.Equal(t, 2, db.takeLabels(t))
 		}
 	})

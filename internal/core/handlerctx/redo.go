@@ -45,6 +45,10 @@ func (c *Context) NoteDone(work func() string) {
 
 // missingWorkLocked returns an error if any failed work is still missing. The caller must hold c.mu.
 func (c *Context) missingWorkLocked() error {
+	if c.hasLostStatement {
+		return ErrTimedOut
+	}
+
 	for _, failed := range c.failed {
 		if !failed.in.isUndone() {
 			return fault.Incomplete(fmt.Errorf("a write or message failed, and the handler went on without it; "+

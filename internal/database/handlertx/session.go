@@ -13,6 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
 var (
@@ -69,6 +70,14 @@ type Session struct {
 	// close the connection.
 	hasContextExpired bool
 
+	// costlyDeadline is the latest deadline that has cost the handler a statement or rows.
+	costlyDeadline time.Time
+
+	// timeoutErr is the error of a statement that ran past its deadline, until a call succeeds.
+	// afterTimeoutErr is the latest error that seems to follow from it.
+	timeoutErr      error
+	afterTimeoutErr error
+
 	// isCanceledByHandler is set instead of hasContextExpired if the handler canceled the statement
 	// because of an error of its own.
 	isCanceledByHandler bool
@@ -111,6 +120,7 @@ func (s *Session) Do(ctx context.Context, call func() error) error {
 	}
 
 	s.isAborted = false
+	s.timeoutErr, s.afterTimeoutErr = nil, nil
 	return nil
 }
 
@@ -131,6 +141,13 @@ func (s *Session) noteFailureLocked(ctx context.Context, err error) {
 	s.NoteIfClosedByDriverLocked(err)
 	s.releaseHazards++
 
+	hasExpired := s.noteLossLocked(ctx)
+	if hasExpired && s.timeoutErr == nil {
+		s.timeoutErr = err
+	} else if !hasExpired {
+		s.noteAfterTimeoutLocked(err)
+	}
+
 	// Keep the original error, which explains this one.
 	if s.isFollowUpErrorLocked(err) {
 		return
@@ -143,21 +160,36 @@ func (s *Session) noteFailureLocked(ctx context.Context, err error) {
 		return
 	}
 
-	if ctx.Err() != nil || isSocketTimeoutOf(ctx, err) {
+	if ctx.Err() != nil || hasExpired && errors.Is(err, os.ErrDeadlineExceeded) {
 		s.hasContextExpired = true
 	}
 	s.classifyLocked(err)
 }
 
-// isSocketTimeoutOf reports whether err comes from ctx's deadline. Bun's driver puts the deadline on
-// its socket, which may time out just before ctx does.
-func isSocketTimeoutOf(ctx context.Context, err error) bool {
-	if !errors.Is(err, os.ErrDeadlineExceeded) {
-		return false
+// noteAfterTimeoutLocked records err if an earlier timeout explains it. Each driver has its own error
+// for the connection that it closed to cancel the statement, but none of them has a code.
+func (s *Session) noteAfterTimeoutLocked(err error) {
+	isTxLost := !hasErrorCode(err) || sqlstate.Of(err) == sqlstate.InFailedTransaction
+	if s.timeoutErr != nil && isTxLost && !errors.Is(err, sql.ErrTxDone) && !fault.IsIncomplete(err) {
+		s.afterTimeoutErr = err
 	}
+}
 
+// noteLossLocked records that work with ctx has been lost, and reports whether ctx's deadline may be
+// the reason.
+func (s *Session) noteLossLocked(ctx context.Context) (hasExpired bool) {
+	deadline, hasExpired := expiredDeadline(ctx)
+	if hasExpired && deadline.After(s.costlyDeadline) {
+		s.costlyDeadline = deadline
+	}
+	return hasExpired
+}
+
+// expiredDeadline goes by the clock, because bun's driver puts the deadline on its socket, which may
+// time out just before ctx does.
+func expiredDeadline(ctx context.Context) (deadline time.Time, hasExpired bool) {
 	deadline, ok := ctx.Deadline()
-	return ok && time.Until(deadline) <= 0
+	return deadline, ok && time.Until(deadline) <= 0
 }
 
 // isOwnCancellationLocked reports whether a statement failed only because the handler canceled it.
