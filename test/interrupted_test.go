@@ -137,7 +137,7 @@ func TestInterruptedHandler(t *testing.T) {
 		_, err := b.Middleware.Middleware(middleware.Timeout(time.Second)(skipsOnError(slowWork)))(order("1"))
 
 		require.NoError(t, err)
-		require.Len(t, b.store.Effects(), 1)
+		require.Equal(t, []idempotency.Outcome{idempotency.Processed}, b.outcomes())
 	})
 
 	inBubble(t, "NotByItsOwnShorterTimeout", func(t *testing.T) {

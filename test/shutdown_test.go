@@ -261,8 +261,8 @@ func TestHandlerThatIsCutShort(t *testing.T) {
 		"ByARevocation":               {cause: revokedError{context.Canceled}, takes: time.Second, want: idempotency.Returned},
 		"ByARevocationWithoutInstall": {cause: revokedError{context.Canceled}, takes: time.Second, isByHand: true, want: idempotency.Returned},
 		"ByTheLongestHold":            {cause: context.Canceled, takes: time.Hour, want: idempotency.Returned},
-		"ByATimeout":                  {takes: time.Hour, timeout: time.Second, want: idempotency.Failed},
-		"ByATimeoutWithoutInstall":    {takes: time.Hour, timeout: time.Second, isByHand: true, want: idempotency.Failed},
+		"NotByATimeout":               {takes: time.Hour, timeout: time.Second, want: idempotency.Processed},
+		"NotByATimeoutWithoutInstall": {takes: time.Hour, timeout: time.Second, isByHand: true, want: idempotency.Processed},
 		"NotByALostConnection":        {cause: context.Canceled, takes: time.Minute, want: idempotency.Processed},
 		"NotDuringItsCommit":          {takes: time.Second, timeout: 2 * time.Second, want: idempotency.Processed},
 	} {

@@ -21,7 +21,7 @@ const (
 	deploying = noFaults + noFlaws + "hides-ended-context=on restarts=on two-handlers=on two-instances= timeout= call= slow-events= long-run= long-outage= "
 
 	noCarelessness = "plugin-middleware= early-acks= swallows-errors= writes-without-context= messages-without-context= " +
-		"rejected-messages= repeated-ids= overlapping-transactions= commits-as-sql= lock-timeouts= "
+		"rejected-messages= repeated-ids= overlapping-transactions= commits-as-sql= lock-timeouts= writes-after-timeout= outlasts-timeout= "
 	slipping = noFlaws + "two-handlers=on call= backlog= long-run= long-outage= "
 
 	delaying = "outbox=plain|keyed delays=metadata|context backlog= long-run= long-outage= call= "
@@ -42,6 +42,7 @@ var aims = map[string]string{
 	"An instance starts no event that it can no longer ack":            "delivery=keyed handler=plain rebalances=on slow-events=on errors=on backlog=",
 	"A deployment cuts no handler short":                               deploying + "handler=plain|batch|ordered",
 	"No run commits part of an event":                                  slipping + "writes-without-context=on overlapping-transactions=on commits-as-sql=on",
+	"A Timeout reruns no handler that has finished":                    noFaults + noFlaws + "timeout=first|last outlasts-timeout=on handler=plain call= backlog= long-run= long-outage=",
 	"No payment is made twice":                                         "call=repeat bad-provider=on backlog=",
 	"An effect has the receipt of its payment":                         "call=plain backlog=",
 	"A deployment leaves no uncertain call":                            "call=plain poison-queue=on parking= bad-provider= restarts=on rebalances=on delivery=serial two-handlers=on backlog= crashes= bad-database= lag=",
@@ -106,6 +107,8 @@ var furtherAims = map[string][]string{
 	"No run commits part of an event": {
 		// The handler swallows an error of the outbox.
 		slipping + noFaults + "outbox=plain|keyed messages-without-context=on rejected-messages=on repeated-ids=on",
+		// The handler swallows the error of a write that its Timeout has refused.
+		slipping + noFaults + "timeout=first|last writes-after-timeout=on two-handlers=",
 		// The handler swallows the end of its context. A batch has its own code for that.
 		deploying + "handler=plain|batch|ordered delivery=keyed backlog=",
 	},

@@ -17,6 +17,7 @@ import (
 
 var slips = []*feature{
 	writesWithoutContext, messagesWithoutContext, rejectedMessages, repeatedIDs, overlappingTxs, commitsAsSQL, lockTimeouts,
+	writesAfterTimeout,
 }
 
 // lastMessageCount is how many messages a last step has.
@@ -85,6 +86,8 @@ func (in *instance) botch(ctx context.Context, slip *feature, row effect) error 
 		if err := in.exec(ctx, end); err != nil {
 			return err
 		}
+	case writesAfterTimeout:
+		in.mailPastTimeout(ctx, row.subject)
 	case lockTimeouts:
 		insert = fmt.Sprintf("insert into last_step select '%s', '%s' from locked for update nowait", row.subject, row.run)
 	}

@@ -38,6 +38,9 @@ var (
 	timeout      = choice("timeout", off, off, "first", "last", "inside")
 	copiesEvents = choice("copying-middleware", off, off, off, "on")
 
+	// In some events, the handler finishes correctly after its Timeout has expired.
+	outlastsTimeout = choice("outlasts-timeout", off, off, "on").onlyIf(setup.hasRouterTimeout)
+
 	savepoints  = toggle("savepoints")
 	hotRows     = toggle("hot-rows")
 	deadlocks   = toggle("deadlocks").onlyIf(func(s setup) bool { return s.has(hotRows) && s.hasRealClock() && !s.has(timeout) })
@@ -104,6 +107,8 @@ var (
 	overlappingTxs = toggle("overlapping-transactions")
 	// The handler executes COMMIT or ROLLBACK as SQL.
 	commitsAsSQL = toggle("commits-as-sql")
+	// The handler waits until its Timeout has expired, and then writes.
+	writesAfterTimeout = choice("writes-after-timeout", off, off, "on").onlyIf(setup.hasRouterTimeout)
 	// Only MariaDB lets a transaction go on after a lock timeout. On SQLite, the handler has the only lock.
 	lockTimeouts = choice("lock-timeouts", off, "on", "on").onlyIf(func(s setup) bool { return s[store] == "mariadb" })
 )
@@ -260,6 +265,8 @@ func (s setup) number(f *feature, ifOff int) int {
 }
 
 func (s setup) hasRealClock() bool { return s[store] != "sqlite" }
+
+func (s setup) hasRouterTimeout() bool { return s.has(timeout) && s[timeout] != "inside" }
 
 func (s setup) sendsMessages() bool { return s.has(returns) || s.has(usesOutbox) }
 

@@ -25,6 +25,10 @@ func (in *instance) notifyCarelessly(handler string, msgs []*message.Message) er
 	}
 	in.use(hidesEnd)
 	err := in.lookUp(msgs[0].Context(), in.unit/2)
+	if errors.Is(err, context.DeadlineExceeded) {
+		// After a Timeout, only the handler's statements show that work is missing.
+		err = nil
+	}
 	for _, msg := range msgs {
 		if err == nil {
 			err = in.notify(msg.Context(), handler+"/"+msg.UUID, in.unit/time.Duration(4*len(msgs)))

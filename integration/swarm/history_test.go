@@ -34,6 +34,7 @@ const (
 	notified       kind = "follower's message published"
 	finished       kind = "message of the last step published"
 	hidError       kind = "handler hides the end of its context"
+	outlasted      kind = "handler finishes after its Timeout"
 	lostWrite      kind = "handler swallows a failed write"
 	deadLetter     kind = "dead letter published"
 	refused        kind = "returned message not published"

@@ -35,6 +35,9 @@ var eventRules = map[string]func(c *course) bool{
 	},
 	"An instance starts no event that it can no longer ack": func(c *course) bool { return !c.saw(startedLate, c.subject) },
 	"A deployment cuts no handler short":                    func(c *course) bool { return !slices.ContainsFunc(c.find(hidError, c.subject), c.isCutShort) },
+	"A Timeout reruns no handler that has finished": func(c *course) bool {
+		return !slices.ContainsFunc(c.find(outlasted, c.subject), c.isRerunDespiteSuccess)
+	},
 
 	"No payment is made twice": func(c *course) bool { return len(c.find(charged, c.payment)) <= 1 },
 	"An effect has the receipt of its payment": func(c *course) bool {
