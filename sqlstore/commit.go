@@ -2,6 +2,7 @@ package sqlstore
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"time"
@@ -83,8 +84,11 @@ func (t *tx) commitSequentially(ctx context.Context, produced []*message.Message
 		return commitAttempt{}, err
 	}
 
-	attempt := commitAttempt{startedAt: time.Now(), mayHaveBeenSent: true}
-	return attempt, t.store.parts.Claims.Commit(ctx, t.conn.Conn)
+	startedAt := time.Now()
+	err := t.store.parts.Claims.Commit(ctx, t.conn.Conn)
+
+	// database/sql returns this error itself, for a connection that it has already discarded.
+	return commitAttempt{startedAt: startedAt, mayHaveBeenSent: !errors.Is(err, sql.ErrConnDone)}, err
 }
 
 // checkClaim returns an error if the transaction no longer holds the claim. Verify detects a
