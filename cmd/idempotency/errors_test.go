@@ -97,3 +97,15 @@ func TestFailedSaveIsNotBlamedOnTheDatabase(t *testing.T) {
 		require.NoFileExists(t, file)
 	}
 }
+
+func TestArgumentsCannotControlTheTerminal(t *testing.T) {
+	t.Parallel()
+	const odd, escaped = "\x1b[2J\n", `\x1b[2J\n`
+	dir := t.TempDir()
+	file := filepath.Join(dir, "file"+odd)
+	require.NoError(t, os.WriteFile(file, nil, 0o600))
+
+	command.Fails(t, escaped, "status", "--"+odd)
+	command.Fails(t, escaped, "write-migrations", "sqlite", file)
+	require.Contains(t, command.Succeeds(t, "", "write-migrations", "sqlite", filepath.Join(dir, odd)), escaped)
+}

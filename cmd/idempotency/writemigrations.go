@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/watermill-idempotency/idempotency/internal/cmdline"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -55,7 +56,7 @@ func printNewFiles(out io.Writer, dir string, before []os.DirEntry) error {
 	for _, file := range after {
 		existed := slices.ContainsFunc(before, func(old os.DirEntry) bool { return old.Name() == file.Name() })
 		if !existed {
-			fmt.Fprintln(out, "Wrote", filepath.Join(dir, file.Name()))
+			fmt.Fprintln(out, "Wrote", cmdline.Escape(filepath.Join(dir, file.Name()), []string{dir}))
 		}
 	}
 	return nil

@@ -1,4 +1,5 @@
-// Package cmdline writes the CLI commands that log lines, errors, the CLI and the web UI suggest.
+// Package cmdline writes the CLI commands that log lines, errors, the CLI and the web UI suggest,
+// and makes the arguments that a user passes safe to print.
 package cmdline
 
 import (
@@ -10,7 +11,13 @@ import (
 	"unicode/utf8"
 )
 
-const programName = "idempotency"
+const (
+	programName = "idempotency"
+
+	// encodedNUL stands for a NUL byte, which a topic can contain but a program's argument can't.
+	// It's the overlong form that Java uses too, and no stored name has it, since it's invalid UTF-8.
+	encodedNUL = "\xc0\x80"
+)
 
 var plainWord = regexp.MustCompile(`^[\w./:@+-]+$`)
 
@@ -37,9 +44,18 @@ func FormatWithFlags(args []string, flags ...string) string {
 	return strings.Join(line, " ")
 }
 
+// Decode returns the words that were passed to [Format], given the arguments that the shell made
+// of them.
+func Decode(args []string) []string {
+	words := make([]string, len(args))
+	for i, arg := range args {
+		words[i] = strings.ReplaceAll(arg, encodedNUL, "\x00")
+	}
+	return words
+}
+
 func shellQuote(word string) string {
-	// No argument can contain NUL, but the CLI accepts an event ID as it's displayed.
-	word = strings.ReplaceAll(word, "\x00", `\u0000`)
+	word = strings.ReplaceAll(word, "\x00", encodedNUL)
 
 	switch {
 	case plainWord.MatchString(word):

@@ -1,6 +1,8 @@
 package cmdline_test
 
 import (
+	"fmt"
+	"io/fs"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -18,4 +20,14 @@ func TestCommandQuotesOnlyWhatItMust(t *testing.T) {
 	require.Equal(t, "idempotency discard-outbox main --topic 'a b'",
 		cmdline.FormatWithFlags([]string{"discard-outbox", "main"}, "--topic", "a b"))
 	require.Equal(t, "idempotency event --exact -- -1", cmdline.FormatWithFlags([]string{"event", "-1"}, "--exact"))
+}
+
+func TestEscapedErrorKeepsItsOwnLinesAndItsCause(t *testing.T) {
+	t.Parallel()
+	err := fmt.Errorf("%w: żółw\x1b\xff\n\tusage", fs.ErrNotExist)
+
+	escaped := cmdline.EscapeError(err, []string{"żółw\x1b\xff"})
+
+	require.EqualError(t, escaped, `file does not exist: żółw\x1b\xff`+"\n\tusage")
+	require.ErrorIs(t, escaped, fs.ErrNotExist)
 }

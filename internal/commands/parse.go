@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/watermill-idempotency/idempotency/internal/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/spelling"
 )
 
@@ -49,7 +50,7 @@ func (l *Line) Arg(i int) string {
 }
 
 func (p program) parse(args []string) (*Line, error) {
-	flags, words, flagErr := parseFlags(args)
+	flags, words, flagErr := parseFlags(cmdline.Decode(args))
 	if len(words) > 0 && words[0] == "help" {
 		if len(words) > 1 && words[1] != "help" && p.find(words[1]) == nil {
 			return nil, p.unknownCommand(words[1])

@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/operator/internal/report"
 )
 
@@ -113,10 +114,10 @@ func checkRepairSource(actionName, name string, args ...string) error {
 	case actionName == ResendName && !isAside:
 		return fmt.Errorf("%w: only messages that were set aside can be resent, from %s; "+
 			"to change a message that's still in the outbox, use %s",
-			ErrRefused, name+migrations.AsideSuffix, CorrectOutboxName)
+			ErrRefused, display.Line(name)+migrations.AsideSuffix, CorrectOutboxName)
 	case actionName != ResendName && isAside:
 		return fmt.Errorf("%w: %s has the messages that are already set aside; to send them, corrected or not, use: %s",
-			ErrRefused, name, cmdline.FormatWithFlags([]string{ResendName, name}, args...))
+			ErrRefused, display.Line(name), cmdline.FormatWithFlags([]string{ResendName, name}, args...))
 	default:
 		return nil
 	}

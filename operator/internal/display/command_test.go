@@ -35,12 +35,13 @@ func TestCommandKeepsFinalLineBreak(t *testing.T) {
 	require.Equal(t, []string{"resume", "it's\r\n"}, paste(t, "bash", line))
 }
 
-func TestCommandPassesIDWithNULAsDisplayed(t *testing.T) {
+func TestCommandKeepsNULApartFromItsEscape(t *testing.T) {
 	t.Parallel()
+	words := []string{"event", "\x00", "a\x00b", `a\u0000b`, "\x00" + `\u0000`, "a\x00\n"}
 
-	args := paste(t, "sh", cmdline.Format("event", "a\x00b"))
+	args := paste(t, "bash", cmdline.Format(words...))
 
-	require.Equal(t, "a\x00b", Unescape(args[1]))
+	require.Equal(t, words, cmdline.Decode(args))
 }
 
 // paste returns the arguments that the CLI gets when a shell runs line.
