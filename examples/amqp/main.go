@@ -6,8 +6,6 @@ package main
 import (
 	"errors"
 	"os"
-	"strconv"
-	"strings"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
@@ -76,14 +74,5 @@ func declareQueue(config amqp.Config, topic string) error {
 	}
 	defer func() { _ = subscriber.Close() }()
 
-	err = subscriber.SubscribeInitialize(topic)
-	if err == nil || !strings.Contains(err.Error(), "'x-consumer-timeout'") {
-		return err
-	}
-
-	// The queue was created with a timeout argument, which RabbitMQ 4.3 makes every client repeat.
-	_, current, _ := strings.Cut(err.Error(), "current is the value '")
-	current, _, _ = strings.Cut(current, "'")
-	config.Queue.Arguments["x-consumer-timeout"], _ = strconv.ParseInt(current, 10, 64)
 	return subscriber.SubscribeInitialize(topic)
 }

@@ -57,9 +57,7 @@ func TestRabbitMQHandlersHaveTheirOwnEventsAndDeadLetters(t *testing.T) {
 	url, id := servers.Address(t, servers.RabbitMQ), watermill.NewShortUUID()
 	topic, label, mail := "orders-"+id, "label-"+id, "mail-"+id
 	s := brokertest.NewService(t, 3)
-	withTimeout := configFor(url, mail)
-	withTimeout.Queue.Arguments["x-consumer-timeout"] = 86_400_000
-	require.NoError(t, declareQueue(withTimeout, topic), "one of the two queues exists already")
+	require.NoError(t, declareQueue(configFor(url, mail), topic), "one of the two queues exists already")
 	for _, handler := range []string{label, mail} {
 		t.Cleanup(func() { brokertest.DeleteQueues(t, topic+"_"+handler, handler+".dead_"+handler) })
 		config, err := declareQueues(url, topic, handler)

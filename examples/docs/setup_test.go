@@ -19,6 +19,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/fx"
 	"go.uber.org/fx/fxtest"
+	gormpostgres "gorm.io/driver/postgres"
+	"gorm.io/gorm"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
@@ -26,6 +28,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/postgres"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 const labelTable, countLabels = "create table label (order_id text)", "select count(*)::text from label"
@@ -83,6 +86,25 @@ func TestHTTPHandlerPublishesWithItsOwnTransaction(t *testing.T) {
 	require.Equal(t, "O-104", string(placed.Payload))
 }
 
+func TestOutboxJoinsATransactionOfGORM(t *testing.T) {
+	t.Parallel()
+	pool := newPool(t, "create table orders (id text unique initially deferred, event_id text, status text, version int)")
+	db := stdlib.OpenDBFromPool(pool)
+	defer func() { require.NoError(t, db.Close()) }()
+	store, err := sqlstore.Open(t.Context(), db, sqlstore.PostgreSQL())
+	require.NoError(t, err)
+	orm, err := gorm.Open(gormpostgres.New(gormpostgres.Config{Conn: store.DB()}))
+	require.NoError(t, err)
+	publisher, err := outbox.OpenPublisher(t.Context(), db, gochannel.NewGoChannel(gochannel.Config{}, nil))
+	require.NoError(t, err)
+	defer func() { require.NoError(t, publisher.Shutdown()) }()
+
+	require.NoError(t, placeOrderWithGORM(t.Context(), orm, publisher, "O-104"))
+	require.Error(t, placeOrderWithGORM(t.Context(), orm, publisher, "O-104"), "the commit fails after the message was published")
+
+	require.Equal(t, "1", query(t, pool, "select count(*)::text from idempotency_outbox"))
+}
+
 func TestSharedRepositoryClearsItsCacheAfterTheCommit(t *testing.T) {
 	t.Parallel()
 	store, err := postgres.New(t.Context(), newPool(t, "create table price (sku text, cents int)"))
@@ -112,7 +134,7 @@ func TestFxGivesRepositoriesTheTransaction(t *testing.T) {
 		fx.Supply(pool),
 		fx.Provide(func() watermill.LoggerAdapter { return watermill.NopLogger{} }),
 		fx.Invoke(func(router *message.Router, db postgres.Pool) {
-			router.AddConsumerHandler("create-label", "orders", broker, failOnce(db))
+			router.AddConsumerHandler("added-later", "orders", broker, failOnce(db))
 		}))
 	defer app.RequireStart().RequireStop()
 

@@ -54,7 +54,7 @@ func orderID(_ string, msg *message.Message) (string, error) {
 func producerConfig() *sarama.Config {
 	config := kafka.DefaultSaramaSyncPublisherConfig()
 
-	// watermill-kafka's default protocol version is too old for Kafka 4.
+	// This protocol version works with Kafka 2.8 and later, including Kafka 4.
 	config.Version = sarama.V2_8_0_0
 
 	// The default waits for only one replica, so an event is lost if that replica fails.

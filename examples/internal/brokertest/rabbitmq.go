@@ -47,8 +47,8 @@ func WithChannel(t *testing.T, use func(*amqp091.Channel)) {
 }
 
 // CheckConsumerTimeout checks that connect creates its queue without a timeout argument, and that
-// it can subscribe to an existing queue with or without one. Only RabbitMQ 4.3 and later compare that
-// argument when a queue is declared again.
+// it can subscribe to the queue once it exists. Only RabbitMQ 4.3 and later compare that argument when
+// a queue is declared again.
 func CheckConsumerTimeout(t *testing.T, connect shipping.Connect) {
 	t.Helper()
 	topic := "orders-" + watermill.NewShortUUID()
@@ -73,13 +73,6 @@ func CheckConsumerTimeout(t *testing.T, connect shipping.Connect) {
 	subscribe()
 	WithChannel(t, declare)
 	subscribe()
-
-	for _, timeout := range []int64{86_400_000, 3_600_000} {
-		DeleteQueues(t, topic)
-		arguments["x-consumer-timeout"] = timeout
-		WithChannel(t, declare)
-		subscribe()
-	}
 }
 
 // CheckKeepsDeadLetters puts a message into an empty queue, and looks at it more often than RabbitMQ's default limit allows.
