@@ -2,12 +2,17 @@ package tables
 
 import (
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"fmt"
 	"maps"
 	"unicode/utf8"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 )
+
+// metadataFormat leaves out the optional escapes of encoding/json, which take six bytes for one.
+var metadataFormat = jsonv2.JoinOptions(json.DefaultOptionsV1(), jsontext.EscapeForHTML(false), jsontext.EscapeForJS(false))
 
 // metadata is the stored form of a message's metadata. It's JSON so that operators can read it.
 type metadata struct {
@@ -45,22 +50,30 @@ func EncodeMetadata(msg *message.Message) []byte {
 	}
 
 	// Marshaling can't fail for these types.
-	data, _ := json.Marshal(stored)
+	data, _ := jsonv2.Marshal(stored, metadataFormat)
 	return data
 }
 
-// suitsJSON reports whether text should be stored as a JSON string. Some characters take six bytes
-// there, so a long text that's full of them is smaller in base64.
+// suitsJSON reports whether text should be stored as a JSON string. A long text that's full of
+// escapes is smaller in base64, which adds only a third.
 func suitsJSON(text string) bool {
-	const shortText, maxEscapedShare = 64, 4
+	const shortText = 64
 
-	escaped := 0
+	return utf8.ValidString(text) && (len(text) <= shortText || EscapedLen(text) <= len(text)*3/2)
+}
+
+// EscapedLen returns the length of valid UTF-8 inside a JSON string that has no optional escapes.
+func EscapedLen(text string) int {
+	length := len(text)
 	for _, c := range []byte(text) {
-		if c < ' ' || c == '<' || c == '>' || c == '&' {
-			escaped++
+		switch {
+		case c == '"', c == '\\', c == '\b', c == '\f', c == '\n', c == '\r', c == '\t':
+			length++
+		case c < ' ':
+			length += len(`\u0000`) - 1
 		}
 	}
-	return utf8.ValidString(text) && (len(text) <= shortText || escaped <= len(text)/maxEscapedShare)
+	return length
 }
 
 // DecodeMetadata restores what [EncodeMetadata] stored. msg must already have its stored payload.

@@ -33,9 +33,9 @@ func TestBindAllocatesOnlyTheStatement(t *testing.T) { //nolint:paralleltest // 
 
 func TestEscapesDoNotBloatStoredMetadata(t *testing.T) {
 	t.Parallel()
-	for _, char := range []string{"<", "\x00"} {
+	for _, char := range []string{"<", "\x00", `"`, "\x00abc"} {
 		msg := message.NewMessage("1", []byte("payload"))
-		msg.Metadata = message.Metadata{"large": strings.Repeat(char, 1000), "small": "<a>"}
+		msg.Metadata = message.Metadata{"large": strings.Repeat(char, 1000/len(char)), "small": "<a>"}
 
 		stored := tables.EncodeMetadata(msg)
 		restored := message.NewMessage("1", []byte("payload"))

@@ -1,7 +1,11 @@
 package outboxes
 
 import (
+	"bytes"
 	"encoding/json"
+	"runtime"
+	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -42,7 +46,39 @@ func FuzzEnvelopeMatchesEncodingJSON(f *testing.F) {
 			require.NoError(t, err)
 			encoded, err := envelope.Encode()
 			require.NoError(t, err)
-			require.Equal(t, string(wantEncoded), string(encoded))
+
+			var escaped bytes.Buffer
+			json.HTMLEscape(&escaped, encoded)
+			require.Equal(t, string(wantEncoded), escaped.String())
 		}
 	})
+}
+
+func TestEscapesDoNotBloatEnvelopes(t *testing.T) { //nolint:paralleltest // It counts the allocations of the whole process.
+	const count = 1 << 20
+	for char, storedSize := range map[string]int{"x": 1, "<": 1, "\u2028": 3, `"`: 2, "\x01": 6} {
+		envelope := Envelope{Metadata: message.Metadata{"note": strings.Repeat(char, count)}}
+		var before, after runtime.MemStats
+
+		runtime.ReadMemStats(&before)
+		encoded, err := envelope.Encode()
+		runtime.ReadMemStats(&after)
+
+		require.NoError(t, err)
+		require.InDelta(t, storedSize*count, len(encoded), 100, "%q", char)
+		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(4*len(encoded)), "%q", char)
+	}
+}
+
+func TestEscapesCountTowardTheLimit(t *testing.T) {
+	t.Parallel()
+	controls := strings.Repeat("\x01", MaxMessageSize/6/100+1)
+	envelope := Envelope{Metadata: message.Metadata{}}
+	for i := range 100 {
+		envelope.Metadata[strconv.Itoa(i)] = controls
+	}
+
+	_, err := envelope.Encode()
+
+	require.ErrorContains(t, err, "at most 600 MiB")
 }
