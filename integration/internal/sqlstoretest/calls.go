@@ -77,7 +77,8 @@ func testCallWithUnstorableData(t *testing.T, d dbtest.Driver) {
 	if d.Is("MySQL") {
 		limit := dbtest.SelectInt(t, store.DB(), "select @@max_allowed_packet")
 		text := func(size int) string { return `"` + strings.Repeat("x", size) + `"` }
-		tests = append(tests, test{text(limit), "1", "max_allowed_packet", 0}, test{"1", text(limit), "the database rejected", 1})
+		const fix = "raise max_allowed_packet"
+		tests = append(tests, test{text(limit), "1", fix, 0}, test{"1", text(limit), fix, 1})
 	}
 
 	for i, test := range tests {

@@ -110,7 +110,9 @@ func TestLargeMessages(t *testing.T) { //nolint:paralleltest // It measures.
 			{"returned", "payload", 9},
 			{"returned", "metadata", 9},
 			{"request", "metadata", 7},
+			{"request", "escapes", 7},
 			{"response", "metadata", 10},
+			{"response", "escapes", 10},
 			{"list response", "metadata", 10},
 		} {
 			t.Run(driver.Name+"/"+tt.path+"/"+tt.part, func(t *testing.T) {
@@ -168,7 +170,7 @@ func TestLimits(t *testing.T) { //nolint:paralleltest // It measures.
 		{"returned messages", dbtest.PGXPool, "dead letter", returnMany, withCount, 10_000, 1_000_000, "limit"},
 		{"parked", dbtest.PGXPool, "parked", paths["parked"], withPayload, 128*mib - 1024, 512 * mib, "but the limit is 134217728"},
 		{"request", dbtest.PGXPool, "dead letter", paths["request"], withRequest, 450*mib - 1024, 900 * mib, "request can't be saved"},
-		{"response", dbtest.PGXPool, "dead letter", paths["response"], withRequest, 450*mib - 1024, 600 * mib, "the database rejected its"},
+		{"response", dbtest.PGXPool, "dead letter", paths["response"], withRequest, 450*mib - 1024, 600 * mib, "the limit of 450 MiB"},
 		{"parked on MySQL", dbtest.MySQL, "parked", paths["parked"], withPayload, 8*mib - 4096, 120 * mib, "max_allowed_packet"},
 		{"returned on MySQL", dbtest.MySQL, "dead letter", paths["returned"], withPayload, 8*mib - 4096, 60 * mib, "max_allowed_packet"},
 		{"request on MySQL", dbtest.MySQL, "dead letter", paths["request"], withRequest, 7 * mib, 120 * mib, "request can't be saved"},
