@@ -1,7 +1,9 @@
 package idempotency_test
 
 import (
+	"crypto/sha256"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -55,6 +57,79 @@ func TestOnlySharedTypeHeadersAreCompared(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestTypeOfARebuiltProducer(t *testing.T) {
+	t.Parallel()
+	const assembly = ", Shop.Messages, Version=BUILD, Culture=neutral, PublicKeyToken=null"
+	for name, format := range map[string]string{
+		"class":   "Shop.CLASS" + assembly,
+		"short":   "Shop.CLASS,Shop.Messages,Version=BUILD",
+		"list":    "Shop.IEvent" + assembly + ";Shop.CLASS" + assembly,
+		"generic": "Shop.Pair`2[[Shop.Order" + assembly + "],[Shop.CLASS" + assembly + "]]" + assembly,
+	} {
+		for _, header := range []string{"NServiceBus.EnclosedMessageTypes", "type", "rbs2-msg-type", "message-type"} {
+			inBubble(t, name+" in "+header, func(t *testing.T) {
+				b := setup(t, subscriber)
+				send := func(class, build string) error {
+					return b.handle(content("{}", header, strings.NewReplacer("CLASS", class, "BUILD", build).Replace(format)))
+				}
+
+				require.NoError(t, send("Placed", "1.4.0.0"))
+				require.NoError(t, send("Placed", "2.0.9131.27"))
+				require.ErrorIs(t, send("Canceled", "1.4.0.0"), idempotency.ErrConflict)
+				require.ErrorIs(t, b.handle(content("{}", header, "Shop.Canceled")), idempotency.ErrConflict)
+				require.Len(t, b.store.Effects(), 1)
+			})
+		}
+	}
+}
+
+// A release that hashes a type header's whole value stores it as tag 2, and compares only tags with equal first bytes.
+func TestTypeOfARebuiltProducerAcrossReleases(t *testing.T) {
+	t.Parallel()
+	const placed = "Shop.Placed, Shop, Version=1.4.0.0"
+	hash := sha256.Sum256([]byte(placed))
+	digest := slices.Concat([]byte{3}, digestOf("{}")[8:])
+	idem, err := idempotency.New(claimedStore{setup(t).store, slices.Concat(digest, []byte{2}, hash[:4])}, subscriber)
+	require.NoError(t, err)
+
+	for _, test := range []struct {
+		payload, value string
+		wantErr        error
+	}{
+		{"{}", placed, nil},
+		{"{}", "Shop.Placed, Shop, Version=1.5.0.0", nil},
+		{"[]", "Shop.Placed, Shop, Version=1.5.0.0", idempotency.ErrConflict},
+		{"{}", "Placed, Version=2.0", idempotency.ErrConflict},
+	} {
+		_, err := idem.Middleware(createLabel)(content(test.payload, "type", test.value))
+		require.ErrorIs(t, err, test.wantErr, test)
+	}
+
+	b := setup(t, subscriber)
+	require.NoError(t, b.handle(content("{}", "type", placed)))
+	record, err := b.store.Lookup(t.Context(), b.observed()[0].Key)
+	require.NoError(t, err)
+	hash = sha256.Sum256([]byte("Shop.Placed"))
+	require.Equal(t, slices.Concat(digest, []byte{0x82}, hash[:4]), record.Fingerprint)
+}
+
+func TestConflictNamesTheTypeHeader(t *testing.T) {
+	t.Parallel()
+	b := setup(t, subscriber)
+	require.NoError(t, b.handle(content("{}", "type", "order", "__TypeId__", "Placed")))
+	renamed := content("{}", "type", "order", "__TypeId__", "Created")
+
+	err := b.handle(renamed.Copy())
+
+	require.ErrorContains(t, err, `the type in metadata "__TypeId__"`)
+	require.ErrorContains(t, err, "WithFingerprint with a function that returns the payload")
+	require.NotContains(t, err.Error(), "WithIgnoredFields")
+
+	payload := idempotency.WithFingerprint(func(msg *message.Message) ([]byte, error) { return msg.Payload, nil })
+	require.NoError(t, b.redeployed(t, subscriber, payload).handle(renamed))
+	require.Len(t, b.store.Effects(), 1)
 }
 
 // Releases without tags split a fingerprint into pieces of 24 bytes, and look for the digest in them.

@@ -1,9 +1,6 @@
 package event
 
 import (
-	"bytes"
-	"cmp"
-	"encoding/json"
 	"fmt"
 	"strings"
 
@@ -13,9 +10,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
-// keepIDsAdvice names a key function that returns the same IDs as [DefaultKey].
-const keepIDsAdvice = "if the UUID identifies the event, or this handler has processed such events before, " +
-	`use WithKey(FirstKey(MetadataKey("event_id"), UUIDKey)) instead (see docs/guides/keys.md#messages-with-two-ids)`
+// useDefaultIDs names a key function that returns the same IDs as [DefaultKey].
+const useDefaultIDs = `use WithKey(FirstKey(MetadataKey("event_id"), UUIDKey))`
 
 // CheckOwnID returns an error if the key function has passed over an ID that msg states, so that a
 // resent copy would be processed twice.
@@ -32,18 +28,22 @@ func (r *Reader) CheckOwnID(msg *message.Message) error {
 		return nil
 	}
 
-	description, fix := findOwnID(msg)
+	description, advice := findOwnID(msg)
 	if description == "" {
 		return nil
 	}
-	return fmt.Errorf("%w: using the UUID although the message has %s would let a resent copy through; %s; %s",
-		fault.ErrInvalidKey, description, fix, keepIDsAdvice)
+	return fmt.Errorf("%w: using the UUID although the message has %s could let a resent copy through; %s "+
+		"(see docs/guides/keys.md#messages-with-two-ids)", fault.ErrInvalidKey, description, advice)
 }
 
-// findOwnID describes an ID in msg that differs from its UUID, and how to deduplicate on that ID.
+// findOwnID describes an ID in msg that differs from its UUID, and how to choose between the two.
 // Both results are empty if there's none.
-func findOwnID(msg *message.Message) (description, fix string) {
-	const useCloudEventKey = "use WithKey(CloudEventKey)"
+func findOwnID(msg *message.Message) (description, advice string) {
+	const (
+		useCloudEventKey = "use WithKey(CloudEventKey)"
+		orKeepUUID       = "; if a resent event keeps its UUID, or this handler has processed such events before, " +
+			useDefaultIDs + " instead"
+	)
 
 	name, matchesUUID := findIDMetadata(msg)
 	if matchesUUID {
@@ -53,17 +53,20 @@ func findOwnID(msg *message.Message) (description, fix string) {
 	if name != "" {
 		description = fmt.Sprintf("metadata %.64q", name)
 		if _, err := CloudEventKey(msg); err == nil {
-			return description, useCloudEventKey
+			return description, useCloudEventKey + orKeepUUID
 		}
-		return description, fmt.Sprintf("use WithKey(MetadataKey(%.64q))", name)
+
+		// Only the name suggests an event ID. Deduplicating on a concert's ID would skip its tickets.
+		return description, fmt.Sprintf("if different messages can share that value, such as a concert's ID, "+
+			"or this handler has processed such events before, %s; "+
+			"if only copies of one message share it, use WithKey(MetadataKey(%.64q))", useDefaultIDs, name)
 	}
 
 	if hasDistinctCloudEventID(msg) {
-		return "a CloudEvents ID", useCloudEventKey
+		return "a CloudEvents ID", useCloudEventKey + orKeepUUID
 	}
-	if hasDistinctSNSID(msg) {
-		return "an ID in its SNS envelope", "turn on RawMessageDelivery for the SNS subscription, " +
-			"or use WithKey with a function that reads the envelope"
+	if e := findEnvelope(msg.Payload); e != nil && !e.hasUUID(msg) {
+		return "an ID in its " + e.name + " envelope", e.fix + orKeepUUID
 	}
 	return "", ""
 }
@@ -111,35 +114,10 @@ func hasDistinctCloudEventID(msg *message.Message) bool {
 	}
 
 	// If the UUID is part of the event, a resent copy will have the same UUID.
-	if bytes.Contains(msg.Payload, []byte(`"`+msg.UUID+`"`)) {
+	if containsString(msg.Payload, msg.UUID) {
 		return false
 	}
 
 	id, err := CloudEventKey(msg)
 	return err == nil && !strings.HasSuffix(id, " "+msg.UUID)
-}
-
-// hasDistinctSNSID reports whether the payload is the envelope that Amazon SNS wraps a message in,
-// and the UUID wasn't taken from it. SQS then makes up a UUID for each copy.
-func hasDistinctSNSID(msg *message.Message) bool {
-	if !bytes.Contains(msg.Payload, []byte(`TopicArn"`)) {
-		return false
-	}
-
-	var envelope struct {
-		Type       string                            `json:"Type"`
-		TopicARN   string                            `json:"TopicArn"`
-		MessageID  string                            `json:"MessageId"`
-		Attributes map[string]struct{ Value string } `json:"MessageAttributes"`
-	}
-
-	// The error is ignored, because a field that can't be decoded just stays empty.
-	_ = json.Unmarshal(msg.Payload, &envelope)
-	if envelope.Type != "Notification" || envelope.TopicARN == "" || envelope.MessageID == "" {
-		return false
-	}
-
-	eventID := envelope.Attributes[IDMetadata].Value
-	return msg.UUID != cmp.Or(eventID, envelope.MessageID) &&
-		msg.UUID != cmp.Or(eventID, envelope.Attributes[uuidMetadata].Value)
 }

@@ -3,7 +3,9 @@ package event
 import (
 	"bytes"
 	"crypto/sha256"
+	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 )
@@ -22,6 +24,16 @@ const (
 // republishedTag is the first byte of the tag for [republishedMetadata].
 const republishedTag = 0
 
+// withoutAssemblyFlag is set in a tag's first byte if the hash leaves out the value's .NET
+// assemblies. Releases that hash the whole value then take it for a header that the message lacks,
+// rather than for another type.
+const withoutAssemblyFlag = 0x80
+
+// dotNetAssembly matches what follows a type's name in "Shop.Placed, Shop.Messages, Version=1.4.0.0,
+// Culture=neutral". The version changes with each build. A list of types or a generic type has
+// several matches.
+var dotNetAssembly = regexp.MustCompile(`, *[^,;\[\]]+, *Version=\d+(?:\.\d+)+(?:, *\w+=[\w.-]*)*`)
+
 // typeHeaders lists the headers in which producers put an event's type, as [normalizeName] spells
 // them. A tag's first byte is its header's position, counting from 1, so only append to this list.
 var typeHeaders = []string{
@@ -38,8 +50,8 @@ var typeHeaders = []string{
 	"capmsgname",  // CAP.
 	"axonmessagetype",
 	"jmstype",
-	"javatype",   // Spring Cloud AWS.
-	"detailtype", // EventBridge.
+	"javatype", // Spring Cloud AWS.
+	"detailtype",
 	"payloadtype",
 	"commandtype",
 	"event",
@@ -56,23 +68,34 @@ func newTag(header byte, value string) tag {
 	return t
 }
 
+// typeTag returns the tag for a metadata entry, or false if the entry doesn't hold the event's type.
+func typeTag(name, value string) (tag, bool) {
+	var buffer [maxNameLength]byte
+	normalized := normalizeName(buffer[:0], name)
+
+	i := slices.IndexFunc(typeHeaders, func(header string) bool { return header == string(normalized) })
+	if i < 0 || value == "" {
+		return tag{}, false
+	}
+	header := byte(i + 1) //nolint:gosec // The list is short.
+
+	if strings.Contains(value, "Version=") {
+		if names := dotNetAssembly.ReplaceAllLiteralString(value, ""); names != value {
+			return newTag(header|withoutAssemblyFlag, names), true
+		}
+	}
+	return newTag(header, value), true
+}
+
 // encodeTags returns the tags for msg's headers, or nil if it has none of them.
 func encodeTags(msg *message.Message) []byte {
 	var tags []tag
-	var buffer [maxNameLength]byte
 	for name, value := range msg.Metadata {
-		if value == "" {
-			continue
-		}
-		if name == republishedMetadata {
+		if name == republishedMetadata && value != "" {
 			tags = append(tags, newTag(republishedTag, value))
 		}
-
-		normalized := normalizeName(buffer[:0], name)
-		for i, header := range typeHeaders {
-			if header == string(normalized) {
-				tags = append(tags, newTag(byte(i+1), value))
-			}
+		if t, ok := typeTag(name, value); ok {
+			tags = append(tags, t)
 		}
 	}
 
@@ -94,13 +117,32 @@ func decodeTags(encoded []byte) []tag {
 	return tags
 }
 
-// typesDiffer reports whether a type header that both messages have differs between them.
-func typesDiffer(received, stored []tag) bool {
-	for _, t := range received {
-		isShared := slices.ContainsFunc(stored, func(other tag) bool { return other[0] == t[0] })
-		if t[0] != republishedTag && isShared && !slices.Contains(stored, t) {
-			return true
+// differingTypeHeader returns the name of a type header that msg shares with the stored tags, but
+// with another type. If there are several, it picks the name that sorts first.
+func differingTypeHeader(msg *message.Message, stored []tag) (found string) {
+	for name, value := range msg.Metadata {
+		t, ok := typeTag(name, value)
+		if ok && t.differsFrom(stored) && (found == "" || name < found) {
+			found = name
 		}
 	}
-	return false
+	return found
+}
+
+// differsFrom reports whether the stored tags show that t's header had another type.
+//
+// If only t leaves out assemblies, the stored hash may cover the same type from another build, so
+// it proves nothing.
+func (t tag) differsFrom(stored []tag) bool {
+	isShared := false
+	for _, other := range stored {
+		if other[0] != t[0] && other[0] != t[0]|withoutAssemblyFlag {
+			continue
+		}
+		if bytes.Equal(other[1:], t[1:]) {
+			return false
+		}
+		isShared = true
+	}
+	return isShared
 }
