@@ -45,6 +45,20 @@ func IsConflictWithDiscarded(text string) bool {
 	return IsConflict(text) && strings.Contains(text, discardedText)
 }
 
+// OtherDeadLetterText is the part of [ErrOtherDeadLetter] that [IsOtherDeadLetter] searches for.
+const OtherDeadLetterText = "the message is another handler's dead letter"
+
+// ErrOtherDeadLetter refuses a replayed dead letter whose claim may have expired. It has to fit in
+// the end that [Shorten] keeps of an error with a long event ID.
+var ErrOtherDeadLetter = WithText(ErrTooOld, OtherDeadLetterText+", and this handler's claim may have expired; "+
+	`if this handler has processed the event, run "idempotency skip" or discard it `+
+	"(see docs/guides/operate.md#dead-letters-and-retention)")
+
+// IsOtherDeadLetter reports whether a dead letter's error is [ErrOtherDeadLetter].
+func IsOtherDeadLetter(text string) bool {
+	return strings.Contains(text, OtherDeadLetterText)
+}
+
 const uncertainText = "the call may have been executed"
 
 // ErrUncertain is exported and documented by the root package.

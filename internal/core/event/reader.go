@@ -36,6 +36,12 @@ type Reader struct {
 	// would delete the other's too.
 	ShardSuffix func(msg *message.Message) (string, error)
 
+	// HasRetention reports whether the middleware deletes old claims.
+	HasRetention bool
+
+	// SubscriberPrefix is what turns a handler's name into its subscriber ID by default.
+	SubscriberPrefix string
+
 	// Horizon is the maximum age of a new event, or nil if there's no limit.
 	Horizon *time.Duration
 

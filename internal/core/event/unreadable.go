@@ -17,7 +17,7 @@ var decodeErrorMetadata = []string{"idempotency_unreadable", "kafka_unreadable"}
 // replayMetadata lists the metadata keys that Watermill's PoisonQueue and Requeuer set. A
 // subscriber that gives up on a record renames its headers, so they appear beside a decoding error
 // only if that error belongs to an earlier delivery.
-var replayMetadata = []string{"reason_poisoned", "_watermill_requeuer_retries"}
+var replayMetadata = []string{failureMetadata, "_watermill_requeuer_retries"}
 
 // HasStaleDecodeError reports whether msg is the dead letter of a message that some subscriber
 // couldn't decode.

@@ -30,6 +30,7 @@ var libraryErrors = []string{
 	fault.ErrInvalidKey.Error(),
 	fault.ErrShardKey.Error(),
 	fault.ErrTooOld.Error(),
+	fault.OtherDeadLetterText,
 	fault.ErrUnpublishable.Error(),
 	fault.ErrSetup.Error(),
 	fault.ErrNoTx.Error(),
