@@ -180,6 +180,10 @@ func TestDebeziumRefusesOtherRecords(t *testing.T) {
 		"flattened delete": {withMetadata(`null`), notAChange},
 		"Avro":             {withMetadata("\x00\x00\x00\x00\x07\x02"), "set the connector's value.converter"},
 		"CloudEvent":       {withMetadata(`{"specversion":"1.0","source":"/debezium/mysql/cinema","data":{"after":{"id":3}}}`), "set the connector's value.converter"},
+		"too deep": {
+			withMetadata(`{"op":"c","source":{"connector":"postgresql","name":"n","lsn":1},"after":` + strings.Repeat("[", 10000) + strings.Repeat("]", 10000) + "}"),
+			"exceeds the maximum nesting depth of 10000",
+		},
 		"other connector": {
 			withMetadata(`{"op":"c","after":"{}","source":{"connector":"mongodb","name":"cinema","table":7}}`), `connector "mongodb"; use WithKey`,
 		},

@@ -51,6 +51,14 @@ func TestOwnIDIsNotPassedOver(t *testing.T) {
 		"structured CloudEvent": {payload: `{"specversion":"1.0","id":"secret","source":"/s"}`, wantFix: "WithKey(CloudEventKey)"},
 		"SNS":                   {payload: snsEnvelope("secret", "color", "U"), wantFix: "RawMessageDelivery"},
 		"SNS with event_id":     {payload: snsEnvelope("U", "event_id", "E"), wantFix: "RawMessageDelivery"},
+		"EventBridge":           {payload: `{"id":"secret","detail-type":"Placed","source":"s","detail":{"Type":1}}`, wantFix: "EventBridge envelope"},
+		"MassTransit":           {payload: "\ufeff" + `{"message":{},"messageType":["urn:message:A"],"messageId":"secret"}`, wantFix: "MassTransit envelope"},
+
+		"EventBridge's ID is the UUID": {payload: `{"id":"U","detail-type":"Placed","source":"s","detail":{}}`},
+		"the detail's ID is the UUID":  {payload: `{"id":"E","detail-type":"Placed","source":"s","detail":{"id":"U"}}`},
+		"MassTransit's ID is the UUID": {payload: `{"messageId":"u","messageType":["urn:message:A"],"message":{}}`},
+		"a chat message":               {payload: `{"messageId":"E","messageType":"text","message":"urn:message:A"}`},
+		"an envelope as a field":       {payload: `{"event_id":"E","cause":{"id":"E","detail-type":"Placed","source":"s","detail":{}}}`},
 
 		"ID is the UUID":            {metadata: message.Metadata{"Event-Id": "U", "ce_id": "E"}},
 		"quoted ID is the UUID":     {metadata: message.Metadata{"ce_id": `"U"`}},
@@ -89,6 +97,26 @@ func TestOwnIDIsNotPassedOver(t *testing.T) {
 			require.Len(t, b.store.Effects(), 1)
 		})
 	}
+}
+
+func TestHeaderThatMayNotBeAnEventID(t *testing.T) {
+	t.Parallel()
+	ticket := message.NewMessage("ticket 1", nil)
+	ticket.Metadata.Set("eventId", "concert 7")
+
+	err := setup(t, subscriber).handle(ticket)
+
+	require.Error(t, err)
+	_, firstAdvice, _ := strings.Cut(err.Error(), "WithKey")
+	require.True(t, strings.HasPrefix(firstAdvice, `(FirstKey(MetadataKey("event_id"), UUIDKey))`), err)
+}
+
+func TestNameThatLooksLikeAPlaceholder(t *testing.T) {
+	t.Parallel()
+	b := setup(t, subscriber)
+
+	require.ErrorContains(t, b.handle(order("Nan")), `adds a prefix such as "id:" to this value`)
+	require.NoError(t, b.handle(order("id:Nan")))
 }
 
 func TestOwnIDIsNotPassedOverInABatch(t *testing.T) {

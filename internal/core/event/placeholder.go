@@ -31,7 +31,9 @@ func checkPlaceholder(id string) error {
 	if !isPlaceholder(id) {
 		return nil
 	}
-	return fmt.Errorf("the value %.40q is a placeholder; have the producer give each event its own ID", id)
+	return fmt.Errorf("the value %.40q looks like a placeholder for a missing ID; "+
+		"if it is, have the producer give each event its own ID; if it's a real ID, such as a name, "+
+		`use WithKey with a function that adds a prefix such as "id:" to this value and leaves other IDs unchanged`, id)
 }
 
 func isPlaceholder(id string) bool {
