@@ -32,7 +32,7 @@ func copyWithNewID(event *message.Message) *message.Message {
 	// The middleware refuses a message whose own ID, such as a CloudEvent's, no longer matches its
 	// UUID.
 	byDefault := coreevent.Reader{IsDefaultKey: true}
-	if byDefault.CheckOwnID(event) == nil && byDefault.CheckOwnID(eventCopy) != nil {
+	if byDefault.CheckOwnID(event, nil) == nil && byDefault.CheckOwnID(eventCopy, nil) != nil {
 		eventCopy.Metadata.Set(idempotency.EventIDMetadata, eventCopy.UUID)
 	}
 	return eventCopy

@@ -56,6 +56,12 @@ func TestEnvelopeAdviceWorks(t *testing.T) {
 			require.ErrorIs(t, err, idempotency.ErrInvalidKey)
 			require.ErrorContains(t, err, test.advice)
 
+			for _, option := range []idempotency.Option{idempotency.WithFingerprint(nil), idempotency.WithFingerprint(sortedJSON)} {
+				require.ErrorIs(t, setup(t, subscriber, option).handle(sentAs("copy 1", test.envelope, "1")), idempotency.ErrInvalidKey)
+			}
+			large := strings.Replace(test.envelope, ":100", ":1"+strings.Repeat("0", 1<<20), 1)
+			require.ErrorIs(t, b.handle(sentAs("copy 1", large, "1")), idempotency.ErrInvalidKey)
+
 			b = b.redeployed(t, subscriber, idempotency.WithKey(envelopeKey))
 			require.NoError(t, b.handle(sentAs("copy 1", test.envelope, "1")))
 			require.NoError(t, b.handle(sentAs("copy 2", test.envelope, "1")), "delivered twice")

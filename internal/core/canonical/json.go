@@ -35,6 +35,10 @@ func JSON(payload []byte, ignored ...string) []byte {
 type Form struct {
 	Text []byte
 
+	// MayBeEnvelope reports whether the payload has a member that's typical of the envelope of SNS,
+	// EventBridge or MassTransit. Noting that while parsing saves a search of every payload.
+	MayBeEnvelope bool
+
 	// isRewritten is false if Text is the payload itself, which must not be modified.
 	isRewritten bool
 
@@ -66,6 +70,7 @@ func Borrow(payload []byte, ignored ...string) (form Form, release func()) {
 	}
 
 	form = Form{Text: omit(r.out, ignored), isRewritten: true, hasHugeExponent: r.hasHugeExponent}
+	form.MayBeEnvelope = r.mayBeEnvelope
 	if form.hasSpecVersion = MayBeCloudEvent(form.Text); form.hasSpecVersion {
 		form.Text = omitTraceAttributes(form.Text)
 	}

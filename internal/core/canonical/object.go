@@ -54,7 +54,15 @@ func (r *rewriter) scanMember(pos, depth int) int {
 	}
 	m := member{start: r.outputOffset(pos)}
 
+	nameStart := pos
 	pos = r.scanString(pos)
+	if depth == 1 && pos != invalid {
+		switch string(r.in[nameStart:pos]) {
+		case `"TopicArn"`, `"detail-type"`, `"messageType"`:
+			r.mayBeEnvelope = true
+		}
+	}
+
 	pos = r.skipSpace(pos)
 	if r.peek(pos) != ':' {
 		return invalid

@@ -41,6 +41,7 @@ type rewriter struct {
 	large map[int]container
 
 	hasHugeExponent bool // See [Form].
+	mayBeEnvelope   bool // See [Form].
 }
 
 // acquireRewriter takes a rewriter from the pool. The caller must release it.

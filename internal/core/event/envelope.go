@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
-	"slices"
 	"strings"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -16,10 +15,7 @@ import (
 type envelope struct {
 	name string
 
-	// typeMember is the quoted name of a member. It ends with [typeSuffix].
-	typeMember string
-
-	// marker is a part of every such envelope that other payloads with typeMember rarely have.
+	// marker is a part of every such envelope that other payloads rarely have.
 	marker string
 
 	// required maps the quoted name of each member that the envelope must have to a part of its value.
@@ -33,15 +29,10 @@ type envelope struct {
 	fix string
 }
 
-// typeSuffix ends the name of a member in each envelope, so one search rules out all of them. It
-// also starts with a rare byte, which makes that search fast.
-const typeSuffix = `ype"`
-
 var snsEnvelope = &envelope{
-	name:       "SNS",
-	typeMember: `"Type"`,
-	marker:     `TopicArn"`,
-	required:   map[string]string{`"Type"`: `"Notification"`, `"TopicArn"`: `"`, `"MessageId"`: `"`},
+	name:     "SNS",
+	marker:   `TopicArn"`,
+	required: map[string]string{`"Type"`: `"Notification"`, `"TopicArn"`: `"`, `"MessageId"`: `"`},
 	perSend: []string{
 		"MessageId", "SequenceNumber", "Timestamp", "Signature", "SignatureVersion", "SigningCertURL", "UnsubscribeURL",
 		"MessageAttributes." + uuidMetadata, "MessageAttributes.traceparent", "MessageAttributes.tracestate",
@@ -50,21 +41,21 @@ var snsEnvelope = &envelope{
 		"subscription or use WithKey with a function that returns MessageAttributes.event_id.Value from the envelope",
 }
 
+// envelopes must each have a member that sets [canonical.Form.MayBeEnvelope].
 var envelopes = []*envelope{
 	snsEnvelope,
 	{
-		name:       "EventBridge",
-		typeMember: `"detail-type"`,
-		required:   map[string]string{`"id"`: `"`, `"detail-type"`: `"`, `"source"`: `"`, `"detail"`: ""},
-		perSend:    []string{"id", "time", "replay-name"},
+		name:     "EventBridge",
+		marker:   `-type"`,
+		required: map[string]string{`"id"`: `"`, `"detail-type"`: `"`, `"source"`: `"`, `"detail"`: ""},
+		perSend:  []string{"id", "time", "replay-name"},
 		fix: `use WithKey with a function that returns the producer's own event ID from the envelope's "detail", ` +
 			`or the envelope's "id" if there's none`,
 	},
 	{
-		name:       "MassTransit",
-		typeMember: `"messageType"`,
-		marker:     `"urn:message:`,
-		required:   map[string]string{`"messageId"`: `"`, `"messageType"`: `"urn:message:`, `"message"`: ""},
+		name:     "MassTransit",
+		marker:   `urn:message:`,
+		required: map[string]string{`"messageId"`: `"`, `"messageType"`: `"urn:message:`, `"message"`: ""},
 		perSend: []string{
 			"messageId", "requestId", "correlationId", "conversationId", "initiatorId", "sourceAddress",
 			"destinationAddress", "responseAddress", "faultAddress", "expirationTime", "sentTime", "headers", "host",
@@ -74,28 +65,26 @@ var envelopes = []*envelope{
 	},
 }
 
-// findEnvelope returns the envelope that payload consists of, or nil. It runs for every event, so it
-// parses only a payload that's very likely to be one.
+// findEnvelope returns the envelope that payload consists of, or nil.
 func findEnvelope(payload []byte) *envelope {
-	var rejected []*envelope
-
-	for end := 0; ; {
-		distance := bytes.Index(payload[end:], []byte(typeSuffix))
-		if distance < 0 {
-			return nil
-		}
-		end += distance + len(typeSuffix)
-
-		for _, e := range envelopes {
-			if !bytes.HasSuffix(payload[:end], []byte(e.typeMember)) || slices.Contains(rejected, e) {
-				continue
-			}
-			if e.matches(payload) {
-				return e
-			}
-			rejected = append(rejected, e)
+	for _, e := range envelopes {
+		if e.matches(payload) {
+			return e
 		}
 	}
+	return nil
+}
+
+// withoutSendingDetails returns form, a form of payload, without the parts of an envelope that change
+// with each send. It may overwrite form.
+func withoutSendingDetails(form canonical.Form, payload []byte) canonical.Form {
+	if !form.MayBeEnvelope {
+		return form
+	}
+	if e := findEnvelope(payload); e != nil {
+		return form.Without(e.perSend)
+	}
+	return form
 }
 
 func (e *envelope) matches(payload []byte) bool {

@@ -19,8 +19,8 @@ const useDefaultIDs = `use WithKey(FirstKey(MetadataKey("event_id"), UUIDKey))`
 // We can't just use that ID. Claims and other instances may go by the UUID, and a relay may have
 // copied the ID onto distinct messages, so only the user can choose. Call CheckOwnID only for an
 // event that has no claim: if a processed event were refused, a replay with another key would
-// repeat it.
-func (r *Reader) CheckOwnID(msg *message.Message) error {
+// repeat it. The message's fingerprint only saves work, and may be nil.
+func (r *Reader) CheckOwnID(msg *message.Message, fingerprint []byte) error {
 	if !r.IsDefaultKey {
 		return r.checkBOM(msg)
 	}
@@ -28,7 +28,7 @@ func (r *Reader) CheckOwnID(msg *message.Message) error {
 		return nil
 	}
 
-	description, advice := findOwnID(msg)
+	description, advice := findOwnID(msg, fingerprint)
 	if description == "" {
 		return nil
 	}
@@ -38,7 +38,7 @@ func (r *Reader) CheckOwnID(msg *message.Message) error {
 
 // findOwnID describes an ID in msg that differs from its UUID, and how to choose between the two.
 // Both results are empty if there's none.
-func findOwnID(msg *message.Message) (description, advice string) {
+func findOwnID(msg *message.Message, fingerprint []byte) (description, advice string) {
 	const (
 		useCloudEventKey = "use WithKey(CloudEventKey)"
 		orKeepUUID       = "; if a resent event keeps its UUID, or this handler has processed such events before, " +
@@ -64,6 +64,11 @@ func findOwnID(msg *message.Message) (description, advice string) {
 
 	if hasDistinctCloudEventID(msg) {
 		return "a CloudEvents ID", useCloudEventKey + orKeepUUID
+	}
+
+	// An envelope's fingerprint has a second digest, so most payloads don't have to be searched.
+	if hasOneDigest(fingerprint) {
+		return "", ""
 	}
 	if e := findEnvelope(msg.Payload); e != nil && !e.hasUUID(msg) {
 		return "an ID in its " + e.name + " envelope", e.fix + orKeepUUID
