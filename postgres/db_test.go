@@ -102,18 +102,15 @@ func TestDB(t *testing.T) {
 		b.requireEffects(t, map[string]int{})
 	})
 
-	t.Run("LeavesMessagesOfOtherDatabasesAlone", func(t *testing.T) {
+	t.Run("RefusesWritesForMessagesOfOtherDatabases", func(t *testing.T) {
 		t.Parallel()
 		b, other := open(t, pgtest.Config(t, 2)), open(t, pgtest.Config(t, 2))
 		require.NotEqual(t, b.Identity(), other.Identity())
 
-		err := b.deliver(t, func(ctx context.Context, _ pgx.Tx) error {
-			require.NoError(t, other.writeAll(ctx, other.DB()))
-			return errHandler
-		})
+		err := b.deliver(t, func(ctx context.Context, _ pgx.Tx) error { return other.writeAll(ctx, other.DB()) })
 
-		require.ErrorIs(t, err, errHandler)
-		other.requireEffects(t, all)
+		require.ErrorContains(t, err, "DB of another store")
+		other.requireEffects(t, map[string]int{})
 	})
 
 	t.Run("RefusesAfterTheHandler", func(t *testing.T) {

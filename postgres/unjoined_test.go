@@ -80,7 +80,7 @@ func TestStatementWithoutContext(t *testing.T) {
 	require.Empty(t, log.With("without the message's context", "subscriber=correct"))
 }
 
-func TestEachMethodReportsAWriteToAnotherStore(t *testing.T) {
+func TestEachMethodRefusesAWriteToAnotherStore(t *testing.T) {
 	t.Parallel()
 	b, other := open(t, pgtest.Config(t, 2)), open(t, pgtest.Config(t, 2))
 	db, insert := other.DB(), "insert into "+other.schema+".effect values ('label') returning name"
@@ -108,13 +108,13 @@ func TestEachMethodReportsAWriteToAnotherStore(t *testing.T) {
 			})
 		},
 	} {
-		log := &logtest.Log{}
-		idem, err := idempotency.New(b.Store, idempotency.WithSubscriberID(name), idempotency.WithLogger(log.Logger()))
+		idem, err := idempotency.New(b.Store, idempotency.WithSubscriberID(name), idempotency.WithRetries(0),
+			idempotency.WithLogger(watermill.NopLogger{}))
 		require.NoError(t, err)
 
 		_, err = idem.Middleware(func(msg *message.Message) ([]*message.Message, error) { return nil, write(msg.Context()) })(message.NewMessage("1", nil))
 
-		require.NoError(t, err, name)
-		require.Len(t, log.With("DB of another store", "postgres/unjoined_test.go:"), 1, name)
+		require.Regexp(t, `postgres/unjoined_test.go:\d+: a handler can't write through the DB of another store`, err, name)
 	}
+	other.requireEffects(t, map[string]int{})
 }

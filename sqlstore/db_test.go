@@ -85,7 +85,7 @@ func TestHandlerTx(t *testing.T) {
 func TestDB(t *testing.T) {
 	t.Parallel()
 
-	t.Run("LeavesMessagesOfOtherDatabasesAlone", func(t *testing.T) {
+	t.Run("RefusesWritesForMessagesOfOtherDatabases", func(t *testing.T) {
 		t.Parallel()
 		config := pgtest.Config(t, 1).ConnConfig
 		b, other := open(t, config, 2), open(t, config, 2)
@@ -94,12 +94,11 @@ func TestDB(t *testing.T) {
 
 		err := deliver(t, b, func(ctx context.Context, _ *sql.Tx) error {
 			_, err := other.DB().ExecContext(ctx, insert)
-			require.NoError(t, err)
-			return errHandler
+			return err
 		})
 
-		require.ErrorIs(t, err, errHandler)
-		requireEffects(t, other, map[string]int{"label": 1})
+		require.ErrorContains(t, err, "DB of another store")
+		requireEffects(t, other, map[string]int{})
 	})
 
 	t.Run("JoinsTheMessageAfterOtherStatements", func(t *testing.T) {

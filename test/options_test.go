@@ -26,6 +26,7 @@ func TestNew(t *testing.T) {
 			idempotency.WithReplayHorizon(-time.Hour, nil),
 			idempotency.WithRetries(-1),
 			idempotency.WithMaxHold(0),
+			idempotency.WithUnprotectedWrites(),
 			idempotency.WithLogger(nil),
 		)
 
@@ -39,6 +40,8 @@ func TestNew(t *testing.T) {
 			"WithReplayHorizon: the time function must not be nil",
 			"WithRetries: the number of retries must not be negative, got -1",
 			"WithMaxHold: the duration must be positive",
+			"WithUnprotectedWrites: the list of handlers must not be empty; " +
+				"name each handler whose writes are safe to repeat, or leave out the option if there are none",
 			"WithLogger: the logger must not be nil; pass watermill.NopLogger{} to disable logging",
 		}, "\n"))
 	})

@@ -19,7 +19,7 @@ var errPaper = errors.New("out of paper")
 
 func testStatementAfterTheHandler(t *testing.T, d dbtest.Driver) {
 	db, kept := open(t, d), make(chan context.Context, 10)
-	s := newService(t, db.store, idempotency.WithUnprotectedWrites())
+	s := newService(t, db.store, idempotency.WithUnprotectedWrites("alone", "batches"))
 	keep := func(ctx context.Context) error { kept <- context.WithoutCancel(ctx); return nil }
 	s.add("alone", keep)
 	s.addParkedBatches("batches", keep)

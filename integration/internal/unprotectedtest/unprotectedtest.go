@@ -25,6 +25,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"OnlySomeHandlersUseTheTx": testOnlySomeHandlersUseTheTx,
 		"SecondDatabase":           testSecondDatabase,
 		"ReadsOfASecondDatabase":   testReadsOfASecondDatabase,
+		"SecondDatabaseOnPurpose":  testSecondDatabaseOnPurpose,
 		"WriteWithoutContext":      testWriteWithoutContext,
 		"TransactionMiddleware":    testTransactionMiddleware,
 		"Shards":                   testShards,
@@ -269,21 +270,53 @@ func waysWithoutContext(t *testing.T, db database, statement string) map[string]
 func testSecondDatabase(t *testing.T, d dbtest.Driver) {
 	// The two stores need not come from one package.
 	for _, first := range []dbtest.Driver{d, dbtest.PGXPool} {
-		s, other := newService(t, open(t, first).store), open(t, d)
+		p, other := newPublishing(t, first, idempotency.WithRetries(0)), open(t, d)
 		for name, write := range waysWithContext(t, other, dbtest.WriteLabel) {
-			s.add(name, write)
+			p.add(name, func(ctx context.Context) error { _ = write(ctx); return p.db.write(ctx) })
 		}
-		s.addParkedBatches("batches", other.write)
-		s.start()
+		idempotency.AddBatchHandler(p.Router, "batches", "batches", p.broker, func(msgs []*message.Message) error {
+			_ = other.write(msgs[0].Context())
+			return nil
+		})
+		p.start()
 
-		for handler := range s.Handlers() {
-			s.send(handler, 1)
-			s.requireReport(handler, "DB of another store", "unprotectedtest/service.go:")
-			s.send(handler, 1)
-			s.requireReport(handler)
-		}
-		dbtest.RequireEffects(t, other.Backend, map[string]int{"label": 2 * len(s.Handlers())})
+		p.sendToEach()
+
+		dbtest.RequireEffects(t, p.db.Backend, map[string]int{})
+		dbtest.RequireEffects(t, other.Backend, map[string]int{})
+		p.requireDeadLetters(len(p.Handlers()), "DB of another store", "unprotectedtest/service.go:")
 	}
+}
+
+// testSecondDatabaseOnPurpose has the ways to write to a second database that aren't refused.
+func testSecondDatabaseOnPurpose(t *testing.T, d dbtest.Driver) {
+	p, other := newPublishing(t, d, idempotency.WithRetries(0)), open(t, d)
+	observe := func(ctx context.Context, _ idempotency.Result) { _ = other.write(ctx) }
+	second, err := idempotency.New(other.store, idempotency.WithSubscriberID("nested"), idempotency.WithObservers(observe))
+	require.NoError(t, err)
+	nested := second.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+		callback := waysWithContext(t, other, dbtest.WriteLabel)["tx-in-a-goroutine"]
+		return nil, errors.Join(other.write(msg.Context()), idempotency.AfterCommit(msg.Context(), callback))
+	})
+	call := idempotency.Call[int, int]{Name: "pay", Do: func(ctx context.Context, _ string, _ int) (int, error) { return 0, other.write(ctx) }}
+
+	p.add("pool", other.writeOnPool)
+	p.add("after-commit", func(ctx context.Context) error { return idempotency.AfterCommit(ctx, other.write) })
+	p.add("call", func(ctx context.Context) error { return dbtest.ErrorOf(call.Once(ctx, "1", 0)) })
+	p.add("nested", func(ctx context.Context) error {
+		return dbtest.ErrorOf(nested(message.NewMessageWithContext(ctx, "inner", nil)))
+	})
+	p.add("own-store", other.write)
+	p.add("left-out", other.write)
+	p.idem.Install(p.Router, "pool", "after-commit", "call", "nested")
+	newService(t, other.store).idem.Install(p.Router, "own-store")
+	p.startWithoutInstall()
+
+	p.sendToEach()
+
+	// The nested handler's callback and observer write too.
+	p.requireDeadLetters(0)
+	dbtest.RequireEffects(t, other.Backend, map[string]int{"label": len(p.Handlers()) + 2})
 }
 
 func testWriteWithoutContext(t *testing.T, d dbtest.Driver) {
@@ -333,7 +366,6 @@ func testReadsOfASecondDatabase(t *testing.T, d dbtest.Driver) {
 	for name, read := range waysWithoutContext(t, other, read) {
 		s.add(name, read)
 	}
-	s.add("after-commit", func(ctx context.Context) error { return idempotency.AfterCommit(ctx, other.write) })
 	s.start()
 
 	for handler := range s.Handlers() {
@@ -347,16 +379,23 @@ func testShards(t *testing.T, d dbtest.Driver) {
 	acme, globex := open(t, d), open(t, d)
 	store, err := shards.New(map[string]shards.Shard{"acme": acme.store, "globex": globex.store}, func(string) string { return "acme" })
 	require.NoError(t, err)
-	s := newService(t, store)
+	s, refusals := newService(t, store, idempotency.WithRetries(0)), make(chan error, 1)
 	s.add("right", acme.write)
-	s.add("wrong", globex.write)
+	s.add("wrong", globex.write).AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+		return func(msg *message.Message) ([]*message.Message, error) {
+			refusals <- dbtest.ErrorOf(next(msg))
+			return nil, nil
+		}
+	})
 	s.start()
 
 	s.send("right", 100)
-	s.send("wrong", 100)
+	require.Empty(t, s.log.All())
+	s.send("wrong", 1)
 
-	s.requireReport("wrong", "DB of another store")
-	require.Len(t, s.log.All(), 1)
+	require.ErrorContains(t, await.Receive(t, refusals), "store or shard that holds the event's claim")
+	dbtest.RequireEffects(t, acme.Backend, map[string]int{"label": 100})
+	dbtest.RequireEffects(t, globex.Backend, map[string]int{})
 }
 
 func testTxWithoutContext(t *testing.T, d dbtest.Driver) {
@@ -387,23 +426,20 @@ func testTxWithoutContext(t *testing.T, d dbtest.Driver) {
 }
 
 func testOnPurpose(t *testing.T, d dbtest.Driver) {
-	for reports, names := range [][]string{nil, {"pool", "outer", "second", "no-context"}} {
-		db, other := open(t, d), open(t, d)
-		s := newService(t, db.store, idempotency.WithUnprotectedWrites(names...))
-		s.add("pool", db.writeOnPool)
-		s.add("outer", writeInManagedTx).AddMiddleware(db.transactional)
-		s.add("second", other.write)
-		s.add("no-context", waysWithoutContext(t, db, dbtest.WriteLabel)["statement-without-context"])
-		s.add("unnamed", other.write)
-		s.start()
+	p := newPublishing(t, d, idempotency.WithRetries(0), idempotency.WithUnprotectedWrites("pool", "outer", "second", "no-context"))
+	other := open(t, d)
+	p.add("pool", p.db.writeOnPool)
+	p.add("outer", writeInManagedTx).AddMiddleware(p.db.transactional)
+	p.add("second", other.write)
+	p.add("no-context", waysWithoutContext(t, p.db, dbtest.WriteLabel)["statement-without-context"])
+	p.add("unnamed", other.write)
+	p.start()
 
-		s.send("pool", 100)
-		for handler := range s.Handlers() {
-			s.send(handler, 1)
-		}
+	p.send("pool", 100)
+	p.sendToEach()
 
-		require.Len(t, s.log.All(), reports)
-		require.Len(t, s.log.With("handler=unnamed"), reports)
-		dbtest.RequireEffects(t, db.Backend, map[string]int{"label": 101 + 1 + 1})
-	}
+	require.Len(t, p.log.With("handler=unnamed"), len(p.log.All()))
+	p.requireDeadLetters(1, "DB of another store")
+	dbtest.RequireEffects(t, p.db.Backend, map[string]int{"label": 101 + 1 + 1})
+	dbtest.RequireEffects(t, other.Backend, map[string]int{"label": 1})
 }
