@@ -84,8 +84,9 @@ func (w watchedPool) beginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx
 	if err != nil {
 		return nil, err
 	}
+
+	w.begunWith = ctx
 	if unjoined.IsInHandler(ctx) {
-		w.begunWith = ctx
 		return w.watch(poolTx), nil
 	}
 	if options.AccessMode == pgx.ReadOnly {
@@ -96,10 +97,10 @@ func (w watchedPool) beginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx
 	if noteEnd == nil {
 		return poolTx, nil
 	}
-	return &outerTx{Tx: poolTx, noteEnd: noteEnd}, nil
+	return &outerTx{Tx: w.watch(poolTx), noteEnd: noteEnd}, nil
 }
 
-// watchedTx is a transaction that a handler began on the pool.
+// watchedTx is a transaction on the pool that a handler began, or may be given by other middleware.
 type watchedTx struct {
 	watchedQuerier
 	fallbackTx

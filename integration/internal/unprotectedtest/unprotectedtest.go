@@ -65,6 +65,8 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"NeverJoined":            testNeverJoined,
 		"UsesWithoutAStatement":  testUsesWithoutAStatement,
 		"RetriedPublishWithInTx": testRetriedPublishWithInTx,
+		"BackgroundTx":           testBackgroundTx,
+		"DistantTxMiddleware":    testDistantTxMiddleware,
 		"TxOfAnotherMessage":     testTxOfAnotherMessage,
 		"TxWithoutContext":       testTxWithoutContext,
 		"ReadWithoutContext":     testReadWithoutContext,
@@ -225,6 +227,68 @@ func testHarmlessTransactions(t *testing.T, d dbtest.Driver) {
 	dbtest.RequireEffects(t, db.Backend, map[string]int{"label": 2})
 }
 
+// The middleware's transaction stays open until the handler has run, but the handler has no part in it.
+func testBackgroundTx(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	s, hasRun := newService(t, db.store, idempotency.WithRetries(0)), make(chan struct{})
+	audited := make(chan error, 1)
+	s.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+		return func(msg *message.Message) ([]*message.Message, error) {
+			ctx, isOpen := context.WithoutCancel(msg.Context()), make(chan struct{})
+			go func() {
+				audited <- db.inTx(ctx, func(exec execFunc) error {
+					close(isOpen)
+					select {
+					case <-hasRun:
+					case <-time.After(await.Patience):
+					}
+					return exec(ctx, dbtest.WriteLabel)
+				})
+			}()
+			<-isOpen
+			return next(msg)
+		}
+	})
+	s.add("label", func(ctx context.Context) error {
+		close(hasRun)
+		return errors.Join(<-audited, db.write(ctx))
+	})
+	s.start()
+
+	s.send("label", 1)
+
+	require.Empty(t, s.log.All())
+	dbtest.RequireEffects(t, db.Backend, map[string]int{"label": 2})
+}
+
+// The handler is so many goroutines away that only its write gives the outer transaction away.
+func testDistantTxMiddleware(t *testing.T, d dbtest.Driver) {
+	for name, writeContext := range map[string]func(ctx context.Context) context.Context{
+		"WithContext":    func(ctx context.Context) context.Context { return ctx },
+		"WithoutContext": func(context.Context) context.Context { return t.Context() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			db := open(t, d)
+			s := newService(t, db.store)
+			s.AddMiddleware(db.transactional, inGoroutine, inGoroutine)
+			var runs atomic.Int64
+			s.add("label", func(ctx context.Context) error {
+				runs.Add(1)
+				_ = ctx.Value(txKey{}).(execFunc)(writeContext(ctx), dbtest.WriteLabel)
+				return nil
+			})
+			s.start()
+
+			// The message is held, so Publish returns only when the router closes.
+			go func() { _ = s.broker.Publish("label", message.NewMessage("1", nil)) }()
+
+			s.log.Await(t, "level=ERROR", outerTxReport)
+			require.EqualValues(t, 1, runs.Load())
+			require.Zero(t, dbtest.SelectInt(t, db.Pool, "select count(*) from idempotency_claim"))
+		})
+	}
+}
+
 func testTxOfAnotherMessage(t *testing.T, d dbtest.Driver) {
 	db := open(t, d)
 	s, isOpen, mayEnd := newService(t, db.store), make(chan struct{}), make(chan struct{})
@@ -292,7 +356,8 @@ func testSecondDatabase(t *testing.T, d dbtest.Driver) {
 func testSecondDatabaseOnPurpose(t *testing.T, d dbtest.Driver) {
 	p, other := newPublishing(t, d, idempotency.WithRetries(0)), open(t, d)
 	observe := func(ctx context.Context, _ idempotency.Result) { _ = other.write(ctx) }
-	second, err := idempotency.New(other.store, idempotency.WithSubscriberID("nested"), idempotency.WithObservers(observe))
+	second, err := idempotency.New(other.store, idempotency.WithSubscriberID("nested"),
+		idempotency.WithObservers(observe), idempotency.WithLogger(p.log.Logger()))
 	require.NoError(t, err)
 	nested := second.Middleware(func(msg *message.Message) ([]*message.Message, error) {
 		callback := waysWithContext(t, other, dbtest.WriteLabel)["tx-in-a-goroutine"]

@@ -137,7 +137,25 @@ func goroutineID() string {
 	header := make([]byte, headerSize)
 	length := runtime.Stack(header, false)
 
-	rest := strings.TrimPrefix(string(header[:length]), "goroutine ")
-	id, _, _ := strings.Cut(rest, " ")
+	return idInHeader(string(header[:length]))
+}
+
+// goroutineAndParentIDs is like [goroutineID], and also returns the ID of the goroutine that started
+// the current one. The trace ends with it, as in "created by main.run in goroutine 7". If the
+// trace is too long, parent is empty.
+func goroutineAndParentIDs() (own, parent string) {
+	const traceSize = 16 << 10
+
+	buffer := make([]byte, traceSize)
+	trace := string(buffer[:runtime.Stack(buffer, false)])
+
+	_, creator, _ := strings.Cut(trace, "\ncreated by ")
+	creator, _, _ = strings.Cut(creator, "\n")
+	_, parent, _ = strings.Cut(creator, " in goroutine ")
+	return idInHeader(trace), parent
+}
+
+func idInHeader(trace string) string {
+	id, _, _ := strings.Cut(strings.TrimPrefix(trace, "goroutine "), " ")
 	return id
 }
