@@ -11,7 +11,7 @@ import (
 )
 
 // orderingKey returns a message's ordering key, or "" if it has none. record is nil unless the
-// message is from Kafka.
+// message is from Kafka and its subscriber passes on record keys.
 func (s *subscription) orderingKey(msg *message.Message, record *parked.KafkaRecord) string {
 	if s.keyFunc != nil {
 		return s.callKeyFunc(msg)

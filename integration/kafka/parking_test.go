@@ -2,7 +2,10 @@ package kafka_test
 
 import (
 	"context"
+	"errors"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	watermillsql "github.com/ThreeDotsLabs/watermill-sql/v3/pkg/sql"
@@ -12,6 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -59,6 +63,54 @@ func TestParkingHoldsAnEventWhoseRecordItCannotRead(t *testing.T) {
 			require.Empty(t, s.Effects(t))
 		})
 	}
+}
+
+func TestParkingKeepsTheOrderWithoutRecordKeys(t *testing.T) {
+	t.Parallel()
+	s := shoptest.Setup(t, watermills)
+	table, err := parking.TableOf(s.Store)
+	require.NoError(t, err)
+
+	// Like watermill-kafka v2.2.2, this subscriber passes on only the record's position.
+	var recordKey keyRecorder
+	kafka.MessageKeyFromCtx(&recordKey)
+	subscriber, err := message.MessageTransformSubscriberDecorator(func(msg *message.Message) {
+		msg.SetContext(context.WithValue(msg.Context(), recordKey.key, nil))
+	})(s.Subscriber(t, s.Orders))
+	require.NoError(t, err)
+
+	idem, err := idempotency.New(s.Store, idempotency.WithSubscriberPrefix(""), idempotency.WithRetries(0),
+		idempotency.WithLogger((&logtest.Log{}).Logger()))
+	require.NoError(t, err)
+	i := s.NewRouter(t)
+	idem.Install(i.Router)
+	var isFixed atomic.Bool
+	hasOffset := make(chan bool, 2)
+	wrapped := parking.Wrap(subscriber, parking.WithBackoff(20*time.Millisecond, 50*time.Millisecond), parking.WithRetries(10_000))
+	i.AddConsumerHandler("ship", s.Orders, wrapped, func(msg *message.Message) error {
+		if !isFixed.Load() {
+			return errors.New("out of paper")
+		}
+		_, ok := kafka.MessagePartitionOffsetFromCtx(msg.Context())
+		hasOffset <- ok
+		return nil
+	})
+	i.Start(t)
+
+	s.Publish(t, s.Orders, shoptest.NewOrder("1"), shoptest.NewOrder("2"))
+
+	await.Value(t, "(no key)(no key)", func() (keys string) {
+		events, err := table.List(t.Context(), parking.Query{})
+		require.NoError(t, err)
+		for _, event := range events {
+			keys += event.Key
+		}
+		return keys
+	})
+
+	isFixed.Store(true)
+	require.True(t, await.Receive(t, hasOffset))
+	require.True(t, await.Receive(t, hasOffset))
 }
 
 // keyRecorder remembers the key that was looked up in it.
