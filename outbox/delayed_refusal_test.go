@@ -21,7 +21,7 @@ import (
 
 func TestDelayIsRefusedWithoutTheOption(t *testing.T) {
 	t.Parallel()
-	const fix = "outbox.WithDelays()"
+	const fix = "if your own publisher, broker or consumer"
 	s, broker := setup(t), newBroker()
 	known := ignoringDelays(t, broker)
 	outboxes := []message.Publisher{s.Outbox, s.openPublisher(t, broker), opaque{s.openPublisher(t, known)}}

@@ -64,7 +64,7 @@ func TestServiceIsRecognizedByItsSubscriberOptions(t *testing.T) {
 
 		_, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema))
 		require.ErrorIs(t, err, idempotency.ErrSetup)
-		require.ErrorContains(t, err, `outbox.WithOwner("`+name+`")`)
+		require.Regexp(t, `in a test .*outbox.WithOwner\("`+name+`"\).*outbox.WithName\("\w+"\)$`, err.Error())
 
 		_, err = idempotency.New(s.store, option(name))
 		require.NoError(t, err)
