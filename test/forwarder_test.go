@@ -6,6 +6,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/components/forwarder"
 	"github.com/ThreeDotsLabs/watermill/components/requeuer"
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -51,4 +52,27 @@ func TestRequeuerPassesEachCopy(t *testing.T) {
 
 		require.Len(t, out.uuids(), 2)
 	})
+}
+
+func TestHandlerWithTheNameOfARelay(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"requeuer", "events_forwarder"} {
+		run := func(t *testing.T, protect func(b *bundle, r *router)) (runs int) {
+			t.Helper()
+			b, r := setup(t), newRouter(t)
+			protect(b, r)
+			r.AddConsumerHandler(name, "orders", r.channel, func(*message.Message) error { runs++; return nil })
+			r.start(t)
+
+			r.publish(t, "orders", order("1"), order("1"))
+			return runs
+		}
+
+		inBubble(t, name+"/IsProtectedIfInstallNamesIt", func(t *testing.T) {
+			require.Equal(t, 1, run(t, func(b *bundle, r *router) { b.Install(r.Router); b.Install(r.Router, name) }))
+		})
+		inBubble(t, name+"/IsLeftOutWithoutInstall", func(t *testing.T) {
+			require.Equal(t, 2, run(t, func(b *bundle, r *router) { r.AddMiddleware(b.Middleware.Middleware) }))
+		})
+	}
 }
