@@ -178,7 +178,34 @@ func TestPublishing(t *testing.T) {
 		r.publish(t, "orders", order("1"))
 
 		require.Len(t, dead.uuids(), 1)
-		require.Contains(t, dead.messages[0].Metadata["reason_poisoned"], `handler returned a message with the same event ID ("1") and topic as the incoming event, so the message would be skipped as a duplicate`)
+		require.Contains(t, dead.messages[0].Metadata["reason_poisoned"], "the handler published its own event ID to its own topic")
+
+		r.publish(t, "orders", order("1"))
+		require.Equal(t, []idempotency.Outcome{idempotency.Processed, idempotency.Conflict, idempotency.Duplicate}, b.outcomes())
+	})
+
+	inBubble(t, "RelaysToATopicOfTheSameName", func(t *testing.T) {
+		// The other broker's consumer has the same subscriber ID, in another database.
+		relay, consumer, near, far := setup(t), setup(t), newRouter(t), newRouter(t)
+		relay.Install(near.Router)
+		consumer.Install(far.Router)
+		near.AddMiddleware(onReturn(func(event *message.Message, returned []*message.Message) []*message.Message {
+			require.Equal(t, order("1").Metadata, event.Metadata, "the consumed message isn't marked")
+			return returned
+		}))
+		out := &topic{}
+		near.AddHandler("orders", "orders", near.channel, "orders", out, message.PassthroughHandler)
+		far.addConsumer("orders", "orders", createLabel)
+		near.start(t)
+		far.start(t)
+
+		near.publish(t, "orders", order("1"), order("1"))
+		require.Len(t, out.uuids(), 1)
+		far.publish(t, "orders", out.messages[0].Copy(), out.messages[0].Copy())
+
+		want := []idempotency.Outcome{idempotency.Processed, idempotency.Duplicate}
+		require.Equal(t, want, relay.outcomes())
+		require.Equal(t, want, consumer.outcomes())
 	})
 
 	// The first message of this instance takes longer than the broker waits.

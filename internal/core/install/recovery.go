@@ -41,12 +41,15 @@ func (p *publisher) startRecovery(
 	})
 }
 
-// publishRecovered publishes stored messages the way the router would, since a decorator may
-// encrypt or sign them.
+// publishRecovered publishes stored messages the way the router would or not at all, since
+// middleware or a decorator may encrypt or sign them.
 func (p *publisher) publishRecovered(ctx context.Context, messages []*message.Message) error {
 	decorated := p.decorated[message.HandlerNameFromCtx(ctx)]
 	if decorated == nil {
 		return errNoDecorators
+	}
+	if err := p.dryRun.check(p.installer.Produced, messages); err != nil { //nolint:contextcheck // Its event has its own context.
+		return err
 	}
 
 	var result atomic.Pointer[error]

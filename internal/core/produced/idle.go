@@ -13,7 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
-var errIdle = errors.New("the handler that returned these messages can't publish them until it has received an event " +
+var errIdle = errors.New("the handler that returned these messages can't publish them until it has processed an event " +
 	"since startup; send the handler any event, even a duplicate")
 
 // Idle tracks which of a router's subscribers haven't received an event yet. A subscriber's
