@@ -180,6 +180,30 @@ func TestInnerPoisonQueue(t *testing.T) {
 		require.Len(t, b.store.Effects(), 1)
 	})
 
+	inBubble(t, "WithoutTheHandlersContext", func(t *testing.T) {
+		b, r := setup(t), newRouter(t)
+		_, poison := poisonQueue(t)
+		b.Install(r.Router)
+		var isFixed atomic.Bool
+		r.addConsumer("shipping", "orders", poison(writeThen(func(msg *message.Message) ([]*message.Message, error) {
+			if isFixed.Load() {
+				return nil, nil
+			}
+			msg.SetContext(context.Background())
+			return nil, errPaper
+		})))
+		r.start(t)
+
+		r.publish(t, "orders", order("1"))
+		wait(10 * time.Minute)
+
+		require.Empty(t, b.store.Effects())
+		require.ErrorIs(t, b.Health(), idempotency.ErrSetup)
+
+		isFixed.Store(true)
+		wait(10 * time.Minute)
+	})
+
 	inBubble(t, "IsNotAHandlerThatEditsADeadLetter", func(t *testing.T) {
 		b, r := setup(t), newRouter(t)
 		b.Install(r.Router)
@@ -192,6 +216,61 @@ func TestInnerPoisonQueue(t *testing.T) {
 		r.publish(t, "dead", replayed())
 
 		require.Len(t, b.store.Effects(), 1)
+	})
+}
+
+func TestHandlerMayDeadLetterItsEvent(t *testing.T) {
+	t.Parallel()
+
+	mark := func(msg *message.Message) {
+		msg.Metadata.Set(middleware.ReasonForPoisonedKey, "no address")
+		msg.Metadata.Set(middleware.PoisonedTopicKey, message.SubscribeTopicFromCtx(msg.Context()))
+		msg.Metadata.Set(middleware.PoisonedHandlerKey, message.HandlerNameFromCtx(msg.Context()))
+		msg.Metadata.Set(middleware.PoisonedSubscriberKey, message.SubscriberNameFromCtx(msg.Context()))
+	}
+
+	for name, protect := range map[string]func(b *bundle, r *router){
+		"WithInstall":    func(b *bundle, r *router) { b.Install(r.Router) },
+		"WithoutInstall": func(b *bundle, r *router) { r.AddMiddleware(b.Middleware.Middleware, middleware.Timeout(time.Minute)) },
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			b, r, own := setup(t), newRouter(t), &topic{}
+			dead, poison := poisonQueue(t)
+			r.AddMiddleware(poison)
+			protect(b, r)
+			r.AddHandler("shipping", "orders", r.channel, "dead", own, writeThen(func(msg *message.Message) ([]*message.Message, error) {
+				mark(msg)
+				return []*message.Message{msg}, nil
+			}))
+			r.start(t)
+
+			r.publish(t, "orders", order("1"))
+			wait(time.Minute)
+
+			require.Len(t, b.store.Effects(), 1)
+			require.Len(t, own.uuids(), 1)
+			require.Equal(t, "shipping", own.messages[0].Metadata[middleware.PoisonedHandlerKey])
+			require.Empty(t, dead.uuids())
+			require.Empty(t, b.stored(t))
+		})
+	}
+
+	inBubble(t, "OrOnePartOfAReplayedOne", func(t *testing.T) {
+		b, r, replayed := setup(t), newRouter(t), order("1")
+		dead, poison := poisonQueue(t)
+		b.Install(r.Router)
+		r.addConsumer("shipping", "orders", writeThen(func(msg *message.Message) ([]*message.Message, error) {
+			part := message.NewMessageWithContext(msg.Context(), "part", nil)
+			return poison(func(*message.Message) ([]*message.Message, error) { return nil, errPaper })(part)
+		}))
+		r.start(t)
+
+		mark(replayed)
+		replayed.Metadata.Set(middleware.PoisonedHandlerKey, "shipping")
+		r.publish(t, "orders", replayed)
+
+		require.Len(t, b.store.Effects(), 1)
+		require.Equal(t, []string{"part"}, dead.uuids())
 	})
 }
 

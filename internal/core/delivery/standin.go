@@ -41,13 +41,23 @@ func (d *delivery) callHandler(handlerCtx *handlerctx.Context) ([]*message.Messa
 	mark := compat.PoisonMarkOf(d.standIn)
 
 	messages, err := d.runner.Guard.Run(handlerCtx, d.next)
-	if err == nil && mark.IsRenewedIn(d.standIn) {
+	if err == nil && mark.IsRenewedIn(d.standIn) && d.isMarkedByPoisonQueue(handlerCtx) {
 		// The dead letter may be in the outbox, where it's about to roll back, so we can't ack.
 		return nil, fmt.Errorf("%w, where middleware.PoisonQueue would commit the writes of a failed run; "+
-			"use Install, or add PoisonQueue before the idempotency middleware; the handler's error was: %s",
+			"add PoisonQueue with AddMiddleware instead of wrapping the handler's function in it, "+
+			"and either use Install or add PoisonQueue before the idempotency middleware; the handler's error was: %s",
 			fault.ErrInnerMiddleware, compat.PoisonReason(d.standIn))
 	}
 	return messages, err
+}
+
+// isMarkedByPoisonQueue tells middleware.PoisonQueue's mark on the stand-in from one that the handler
+// has set to dead-letter its event itself.
+func (d *delivery) isMarkedByPoisonQueue(handlerCtx *handlerctx.Context) bool {
+	// If the message has lost the handler's context, PoisonQueue goes unseen and records no name.
+	hasLostContext := d.handlerName != "" && compat.HasFailedIn(d.standIn, "")
+
+	return handlerCtx.PoisonWatch.HasSeen() || hasLostContext
 }
 
 // applyStandIn passes on the handler's nack after a run, or its changes if the run has committed.
