@@ -139,3 +139,25 @@ func TestOtherHandlersDeadLetterIsLeftOutOfABatch(t *testing.T) {
 		require.Equal(t, "ack nack ack", replies(msgs))
 	})
 }
+
+func TestBatchHandlerCannotCopyADeadLettersTopic(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := newBatching(t)
+		seen := make(chan string, 3)
+		b.then = func(msgs []*message.Message) error {
+			for _, msg := range msgs {
+				seen <- msg.Metadata.Get(middleware.PoisonedTopicKey)
+			}
+			return nil
+		}
+		b.middleware(t, b.store, keepForADay).Install(b.Router)
+		b.add("count")
+		b.start(t)
+
+		b.together(order("a"), deadLetterOf("b", "count", "orders"))
+
+		require.Equal(t, []string{"lone", "a b"}, b.called())
+		require.Empty(t, <-seen+<-seen+<-seen)
+	})
+}

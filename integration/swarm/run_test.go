@@ -83,7 +83,7 @@ func play(t *testing.T, seed uint64, s setup) {
 
 	r.note("run", "the repair begins", "", "")
 	r.isRepaired.Store(true)
-	// A handler looks for the messages that a crash has left behind only after its first event, as the doc comment of Install says.
+	// A handler looks for the messages that a crash has left behind only once it has processed an event, as the doc comment of Middleware says.
 	r.send(r.events[len(r.events)-1].message(original))
 	r.judge(r.person.repair)
 
