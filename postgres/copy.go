@@ -21,6 +21,11 @@ func (j joinedTx) CopyFrom(
 		watched := &copySource{inner: source, types: j.eventTx.types}
 		copied, err = j.Tx.CopyFrom(ctx, table, columns, watched)
 
+		// A COPY in SQL can't be counted, because lib/pq reports no rows until it ends.
+		if err == nil {
+			j.noteRowCount("insert", copied)
+		}
+
 		// pgx returns only the server's response, which has lost marks such as Unavailable.
 		if err != nil && watched.err != nil {
 			return &sqlstate.CopySourceError{Response: err, Cause: watched.err}

@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"slices"
 
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
@@ -55,9 +56,17 @@ func (s *statement) ExecContext(ctx context.Context, values []driver.NamedValue)
 	var result sql.Result
 	err := s.conn.run(ctx, s.text, args, func(target executor) (err error) {
 		result, err = s.execOn(ctx, target, args)
+		if err == nil && s.conn.eventTx != nil && affectsNoRows(result) {
+			s.conn.eventTx.NoteRowCountsLocked(handlertx.RowCount{Text: s.text})
+		}
 		return err
 	})
 	return result, err
+}
+
+func affectsNoRows(result sql.Result) bool {
+	rows, err := result.RowsAffected()
+	return err == nil && rows == 0
 }
 
 // QueryContext implements [driver.StmtQueryContext]. Rows are streamed from the pool, but buffered
@@ -101,6 +110,11 @@ func (s *statement) queryBuffered(ctx context.Context, args []any) (driver.Rows,
 
 		rows = bufferRows(streamed)
 		source = s.conn.eventTx.conn.Conn
+
+		// Without RETURNING, there are no columns, and no way to tell whether rows have changed.
+		if rows.err == nil && len(rows.columns) > 0 && len(rows.remaining) == 0 {
+			s.conn.eventTx.NoteRowCountsLocked(handlertx.RowCount{Text: s.text})
+		}
 		return rows.err
 	})
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -18,6 +19,9 @@ type callbackCase struct {
 	// only is set if the case needs one of the two stores.
 	only string
 
+	// except is set if a database lacks the case's SQL.
+	except string
+
 	run func(h handle, register func(name string))
 
 	// want lists the callbacks that run, in order.
@@ -28,7 +32,8 @@ const (
 	pgxStore = "pgx"
 	sqlStore = "database/sql"
 
-	readEffects = "select count(*) from effect"
+	readEffects   = "select count(*) from effect"
+	updateNothing = "update effect set name = 'found' where name = 'missing'"
 )
 
 var callbackCases = map[string]callbackCase{
@@ -73,6 +78,55 @@ var callbackCases = map[string]callbackCase{
 		defer tx.rollback()
 		tx.exec(readEffects)
 		register("read")
+	}},
+	"statements that match no row": {want: []string{"read"}, run: func(h handle, register func(string)) {
+		tx := h.begin()
+		defer tx.rollback()
+		tx.exec(updateNothing)
+		tx.exec("delete from effect where name = 'missing'")
+		register("read")
+	}},
+	"a query that matches no row": {except: "MySQL", want: []string{"read"}, run: func(h handle, register func(string)) {
+		tx := h.begin()
+		defer tx.rollback()
+		tx.query(updateNothing + " returning name")
+		register("read")
+	}},
+	"a savepoint that matches no row": {want: []string{"read"}, run: func(h handle, register func(string)) {
+		h.exec("savepoint a")
+		h.exec(updateNothing)
+		register("read")
+		h.exec("rollback to savepoint a")
+	}},
+	"a write beside a statement that matches no row": {run: func(h handle, register func(string)) {
+		tx := h.begin()
+		defer tx.rollback()
+		tx.query("insert into effect values ('undone')")
+		tx.exec(updateNothing)
+		register("undone")
+	}},
+	"a batch and a copy without rows": {only: pgxStore, want: []string{"read"}, run: func(h handle, register func(string)) {
+		tx := h.begin()
+		defer tx.rollback()
+		tx.sendBatch(readEffects, updateNothing, "with missing as (select 1) "+updateNothing)
+		_, err := tx.on.(pgx.Tx).CopyFrom(h.ctx, pgx.Identifier{"effect"}, []string{"name"}, pgx.CopyFromRows(nil))
+		require.NoError(h.t, err)
+		register("read")
+	}},
+	"writes that the last row count leaves out": {only: pgxStore, run: func(h handle, register func(string)) {
+		const insert = "insert into effect values ('undone')"
+
+		for _, write := range []func(tx handle){
+			func(tx handle) { tx.exec(insert + "; " + updateNothing) },
+			func(tx handle) { tx.exec("with added as (" + insert + ") " + updateNothing) },
+			func(tx handle) { tx.exec("do $$ begin " + insert + "; end $$") },
+			func(tx handle) { tx.sendBatch(insert, updateNothing) },
+		} {
+			tx := h.begin()
+			write(tx)
+			register("undone")
+			tx.rollback()
+		}
 	}},
 	"a read-only transaction that calls a function": {want: []string{"read"}, run: func(h handle, register func(string)) {
 		tx := h.beginReadOnly()
@@ -228,6 +282,9 @@ func testCallbacks(t *testing.T, d dbtest.Driver) {
 
 	for name, c := range callbackCases {
 		if c.only != "" && (c.only == pgxStore) != db.hasPgxStore() {
+			continue
+		}
+		if c.except != "" && d.Is(c.except) {
 			continue
 		}
 

@@ -168,6 +168,25 @@ func (h handle) try(text string, args ...any) error {
 
 func (h handle) exec(text string) { require.NoError(h.t, h.try(text), text) }
 
+// query runs a statement as a query in a transaction, and ignores its rows.
+func (h handle) query(text string) {
+	var err error
+	if tx, ok := h.on.(pgx.Tx); ok {
+		err = tx.QueryRow(h.ctx, text).Scan()
+	} else {
+		err = h.on.(*sql.Tx).QueryRowContext(h.ctx, text).Scan()
+	}
+	require.ErrorIs(h.t, err, sql.ErrNoRows, text)
+}
+
+func (h handle) sendBatch(texts ...string) {
+	statements := &pgx.Batch{}
+	for _, text := range texts {
+		statements.Queue(text)
+	}
+	require.NoError(h.t, h.on.(pgx.Tx).SendBatch(h.ctx, statements).Close())
+}
+
 func (h handle) write(effect string) { h.exec("insert into effect values ('" + effect + "')") }
 
 // eventTx returns the transaction that the middleware gives to handlers.

@@ -49,6 +49,34 @@ func (e *EventTx) endPartLocked(p part, isRolledBack bool) {
 	}
 }
 
+// RowCount is the number of rows that a statement has affected or returned.
+type RowCount struct {
+	Text string
+	Rows int64
+}
+
+// NoteRowCountsLocked takes the counts of all the statements in a successful call. If they've changed
+// no rows, a rollback has nothing of theirs to undo, so they aren't a reason to drop a callback. Call
+// it only inside [EventTx.Run].
+func (e *EventTx) NoteRowCountsLocked(counts ...RowCount) {
+	if len(e.savepoints.open) == 0 && len(e.savepoints.named) == 0 {
+		return
+	}
+
+	wasCounted := false
+	for _, count := range counts {
+		effects := e.levels.Syntax.Effects(count.Text)
+		if effects.Writes && (count.Rows != 0 || !effects.CountsRows) {
+			return
+		}
+		wasCounted = wasCounted || effects.Writes
+	}
+
+	if wasCounted {
+		e.savepoints.knownWrites--
+	}
+}
+
 // trackNamedLocked applies one of stmt's SAVEPOINT, RELEASE and ROLLBACK TO commands.
 func (e *EventTx) trackNamedLocked(stmt statement, command sqltext.Savepoint) {
 	if command.Verb == "savepoint" {

@@ -45,6 +45,10 @@ type Effects struct {
 	// verbs and DDL, which read-only code may need for a temporary table.
 	Writes bool
 
+	// CountsRows is true if there is exactly one statement, and it has changed nothing unless the
+	// database says that it has affected or returned a row. Triggers aren't taken into account.
+	CountsRows bool
+
 	// SetsAutocommit is true if later statements on the connection may no longer commit
 	// automatically.
 	SetsAutocommit bool
@@ -133,6 +137,7 @@ func analyze(lex lexer, text string) Effects {
 	}
 	if statementCount > 1 {
 		effects.Verb = ""
+		effects.CountsRows = false
 	}
 	return effects
 }
@@ -151,6 +156,7 @@ func (e *Effects) add(stmt statement, syntax Syntax) {
 	e.MayEnd = e.MayEnd || isOpaque || stmt.endsTransaction()
 	e.MayWrite = e.MayWrite || stmt.mayWrite()
 	e.Writes = e.Writes || stmt.changesRows(syntax)
+	e.CountsRows = stmt.countsRows()
 
 	if stmt.hasVerb("set") && stmt.containsAny("autocommit") {
 		e.SetsAutocommit = true

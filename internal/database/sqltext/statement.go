@@ -110,6 +110,15 @@ func (s statement) changesRows(syntax Syntax) bool {
 	return s.hasVerb("insert", "update", "delete", "merge", "replace", "load", "truncate", "call")
 }
 
+// countsRows reports whether the statement's row count covers all its writes. That's not so for a
+// procedure, or for a WITH that writes in several places.
+func (s statement) countsRows() bool {
+	if s.hasVerb("with") {
+		return s.countPhrase("into")+s.countPhrase("set")+s.countPhrase("delete") == 1
+	}
+	return s.hasVerb("insert", "update", "delete", "merge", "replace")
+}
+
 func (s statement) verb() string {
 	return s[0]
 }
