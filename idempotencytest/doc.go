@@ -48,7 +48,7 @@
 //
 //   - Two events that run concurrently or in an unordered batch produce a result that you couldn't
 //     get by running them one after the other, in either order.
-//   - The handler publishes a message before the commit, or runs a statement after it has returned.
+//   - The handler publishes a message before the commit.
 //   - The handler stores a delayed message outside the event's transaction, usually because the
 //     message lacks the handler's context.
 //
@@ -78,8 +78,8 @@
 //     fails.
 //   - Most problems caused by running Watermill's Retry inside the event's transaction. Run catches
 //     these only when a SQL error triggers the retry, and never on PostgreSQL.
-//   - A goroutine that outlives the handler. Run notices one only if the goroutine uses the
-//     handler's context within 250 ms of the ack.
+//   - A goroutine that outlives the handler. A crash loses its work, but Run may not wait long
+//     enough to notice.
 //   - A delay that's too long, too short or missing, since Run ignores due times.
 //   - Repeated calls to another service, unless a fake records them with Effect.
 //   - Problems after a crash during [idempotency.Call.Do], which leaves it uncertain whether the

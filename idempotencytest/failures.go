@@ -3,13 +3,9 @@ package idempotencytest
 import (
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/proxy"
 )
-
-// lateWorkTimeout is how long to wait for a goroutine that has outlived its handler.
-const lateWorkTimeout = 250 * time.Millisecond
 
 // reasonFewerStatements explains why a run never reached the statement that it was meant to
 // disrupt.
@@ -53,23 +49,4 @@ func (t *crashTest) testShutdowns() *finding {
 		}
 	}
 	return nil
-}
-
-// testLateWork looks for a goroutine that uses a handler's context after the handler has returned.
-// It waits in a separate run, because a background job could change another run's result during the
-// wait.
-func (t *crashTest) testLateWork() *finding {
-	if !t.hasLateWork.Load() && t.baseline.reply == acked {
-		t.play(scenario{lateWorkWait: lateWorkTimeout})
-	}
-	if !t.hasLateWork.Load() {
-		return nil
-	}
-
-	return &finding{
-		problem: "a SQL statement or outgoing message was rejected and lost because the handler had already returned",
-		cause: "a goroutine or callback used the handler's context after the handler returned; " +
-			"make the handler wait for its goroutines, or leave the handler out of Install; " +
-			"for work you can afford to lose, use AfterCommit and the context passed to its callback",
-	}
 }

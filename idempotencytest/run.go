@@ -4,7 +4,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -119,25 +118,10 @@ type crashTest struct {
 	// have a precision of one second.
 	baselineStartedAt    time.Time
 	hasLearnedTimestamps bool
-
-	// hasLateWork is true once a handler's context has been used after the handler returned.
-	hasLateWork atomic.Bool
 }
 
-// findBug returns the finding that the test should report.
+// findBug goes through the scenarios, and stops at the first finding.
 func (t *crashTest) findBug() *finding {
-	first := t.testScenarios()
-
-	// Work that outlives its handler takes precedence, because it explains other findings, such as
-	// an event that changed nothing.
-	if late := t.testLateWork(); late != nil {
-		return late
-	}
-	return first
-}
-
-// testScenarios goes through the scenarios, and stops at the first finding.
-func (t *crashTest) testScenarios() *finding {
 	raceEvents := t.setUp()
 
 	if f := t.testBaseline(raceEvents); f != nil {

@@ -17,10 +17,6 @@ type scenario struct {
 	// shutdownAt selects the handler call that a shutdown interrupts. It counts from 1 and skips
 	// retries. Zero means no shutdown.
 	shutdownAt int
-
-	// lateWorkWait is how long to wait after the last event for goroutines that have outlived their
-	// handler.
-	lateWorkWait time.Duration
 }
 
 func (sc scenario) injectsFailure() bool {
@@ -61,7 +57,6 @@ func (t *crashTest) play(sc scenario) *run {
 	t.requireNoError(err)
 	r.sessionLeaks = slices.Concat(leaks, sup.service.recorder.ChangedSettings())
 
-	waitUntil(sc.lateWorkWait, t.hasLateWork.Load)
 	return r
 }
 

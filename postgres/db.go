@@ -42,7 +42,8 @@ var (
 // When you pass a protected handler's context, statements join the event's transaction, and Begin
 // creates a savepoint at the event's isolation level (see [WithIsolation]). Savepoints share their
 // locks, so don't run them in parallel. Once the handler has returned, statements that use its
-// context fail with [idempotency.ErrTxEnded].
+// context wait for the event's transaction to end. They run on the pool after a commit, and fail
+// with [idempotency.ErrTxEnded] otherwise.
 //
 // With any other context, DB uses the pool. Inside a handler, a retry would repeat such a write, so
 // DB refuses it and the attempt fails. It can't recognize one that comes from another goroutine. To
@@ -66,18 +67,27 @@ func (s *Store) DB() *DB {
 
 // Exec executes a statement.
 func (db *DB) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
-	return db.targetFor(ctx).Exec(ctx, sql, args...)
+	to, joined := db.targetFor(ctx)
+	defer joined.Leave()
+
+	return to.Exec(ctx, sql, args...)
 }
 
 // Query executes a query that returns rows. In a handler's transaction, it reads all the rows into
 // memory before returning.
 func (db *DB) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	return db.targetFor(ctx).Query(ctx, sql, args...)
+	to, joined := db.targetFor(ctx)
+	defer joined.Leave()
+
+	return to.Query(ctx, sql, args...)
 }
 
 // QueryRow executes a query that's expected to return at most one row.
 func (db *DB) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	return db.targetFor(ctx).QueryRow(ctx, sql, args...)
+	to, joined := db.targetFor(ctx)
+	defer joined.Leave()
+
+	return to.QueryRow(ctx, sql, args...)
 }
 
 // CopyFrom bulk-inserts rows into a table. In a handler's transaction, source must not run
@@ -90,13 +100,19 @@ func (db *DB) CopyFrom(
 	columns []string,
 	source pgx.CopyFromSource,
 ) (int64, error) {
-	return db.targetFor(ctx).CopyFrom(ctx, table, columns, source)
+	to, joined := db.targetFor(ctx)
+	defer joined.Leave()
+
+	return to.CopyFrom(ctx, table, columns, source)
 }
 
 // SendBatch sends several statements at once. In a handler's transaction, it reads all the results
 // before returning.
 func (db *DB) SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults {
-	return db.targetFor(ctx).SendBatch(ctx, b)
+	to, joined := db.targetFor(ctx)
+	defer joined.Leave()
+
+	return to.SendBatch(ctx, b)
 }
 
 // Begin starts a transaction, or creates a savepoint if ctx already carries a handler's
@@ -108,7 +124,10 @@ func (db *DB) Begin(ctx context.Context) (pgx.Tx, error) {
 // BeginTx is like [DB.Begin], but takes options. In a handler's transaction, it ignores all of them
 // except IsoLevel and AccessMode.
 func (db *DB) BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error) {
-	return db.targetFor(ctx).beginTx(ctx, options)
+	to, joined := db.targetFor(ctx)
+	defer joined.Leave()
+
+	return to.beginTx(ctx, options)
 }
 
 // querier is the set of methods for running statements that pools and transactions have in common.
@@ -127,26 +146,24 @@ type target interface {
 }
 
 // targetFor returns the event's transaction if ctx carries one from db's pool, and the pool
-// otherwise.
-func (db *DB) targetFor(ctx context.Context) target {
-	owner := txOwner{pool: db.pool}
-	raw, isOwn, err := handlerctx.Tx(ctx, owner.Owns)
+// otherwise. Call Leave on joined, which may be nil, when the call is over.
+func (db *DB) targetFor(ctx context.Context) (_ target, joined *handlerctx.Context) {
+	joined, err := handlerctx.JoinTx(ctx, txOwner{pool: db.pool}.Owns)
 	if errors.Is(err, idempotency.ErrTxEnded) {
-		// A goroutine that has outlived its handler must not fall back to writing on the pool.
 		unjoined.ReportLate(handlerctx.From(ctx), err)
-		return endedTx(err)
 	}
-
-	// Any other error means that ctx doesn't belong to a handler, and leaves isOwn false.
-	if !isOwn {
-		return watchPool(db.pool)
+	if err != nil {
+		return endedTx(err), nil
+	}
+	if joined == nil {
+		return watchPool(db.pool), nil
 	}
 
 	// Owns has already checked the type. Unlike direct, the result leaves
 	// [handlertx.Source.IsDirect] unset, because code that uses DB doesn't know that it's in the
 	// event's transaction.
-	direct, _ := raw.(handlerTx)
-	return joinedTx{Tx: direct.Tx, eventTx: direct.eventTx}
+	direct, _ := joined.Tx.(handlerTx)
+	return joinedTx{Tx: direct.Tx, eventTx: direct.eventTx}, joined
 }
 
 // endedTx returns a transaction that fails every statement with err, and so needs no connection.

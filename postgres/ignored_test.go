@@ -11,7 +11,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
-	"github.com/watermill-idempotency/idempotency/internal/logs"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/wait"
@@ -157,6 +156,6 @@ func TestIgnoredErrors(t *testing.T) {
 		_ = b.write(t.Context(), kept, "without the handler's context")
 
 		b.requireEffects(t, map[string]int{"label": 1})
-		require.Len(t, log.With("level=ERROR", string(logs.TooLate), "event_id=1"), 1)
+		require.Len(t, log.With("level=ERROR", "its handler had returned", "event_id=1"), 1)
 	})
 }

@@ -4,11 +4,14 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"fmt"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
+	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
 var errOtherEvent = fmt.Errorf("%w: this sql.Conn belongs to another event; "+
@@ -69,9 +72,11 @@ func (c *conn) BeginTx(ctx context.Context, options driver.TxOptions) (driver.Tx
 		return refusingTx{eventTx: c.eventTx}, nil
 	}
 
-	if err := c.join(ctx); err != nil {
+	joined, err := c.join(ctx)
+	if err != nil {
 		return nil, err
 	}
+	defer joined.Leave()
 
 	sqlOptions := sql.TxOptions{Isolation: sql.IsolationLevel(options.Isolation), ReadOnly: options.ReadOnly}
 	if c.eventTx == nil {
@@ -88,9 +93,11 @@ func (c *conn) Begin() (driver.Tx, error) {
 // Raw calls use with the real driver's connection. [sql.Conn.Raw] yields only c itself, so users
 // and package drivers find this method with a type assertion.
 func (c *conn) Raw(use func(driverConn any) error) error {
-	if err := c.join(c.connectCtx); err != nil {
+	joined, err := c.join(c.connectCtx)
+	if err != nil {
 		return err
 	}
+	defer joined.Leave()
 
 	if c.eventTx == nil {
 		return c.rawOnPool(use)
@@ -110,7 +117,8 @@ func (c *conn) Pool() *sql.DB {
 // pool may not have another one free.
 func (c *conn) Ping(ctx context.Context) error {
 	// A ping writes nothing, so it's safe to fall back to the pool if joining fails.
-	joinErr := c.join(ctx)
+	joined, joinErr := c.join(ctx)
+	defer joined.Leave()
 
 	switch {
 	case joinErr == nil && c.eventTx != nil:
@@ -152,9 +160,11 @@ func (c *conn) Close() error {
 
 // run executes a statement in the event's transaction or on the pool, whichever c is bound to.
 func (c *conn) run(ctx context.Context, text string, args []any, execute executeFunc) error {
-	if err := c.join(ctx); err != nil {
+	joined, err := c.join(ctx)
+	if err != nil {
 		return err
 	}
+	defer joined.Leave()
 
 	if c.eventTx == nil {
 		return c.runOnPool(ctx, text, execute)
@@ -169,31 +179,34 @@ func (c *conn) runInEvent(ctx context.Context, text string, args []any, execute 
 }
 
 // join binds c to the event's transaction that ctx carries, if there is one and c isn't bound yet.
-func (c *conn) join(ctx context.Context) error {
+// Call Leave on joined, which may be nil, when the call is over.
+func (c *conn) join(ctx context.Context) (joined *handlerctx.Context, err error) {
 	// A statement on a *sql.Tx belongs to that transaction, whatever its context.
 	if c.source.IsDirect || c.source.Savepoint != nil {
-		return nil
+		return nil, nil
 	}
 
+	owner := txOwner{store: c.store}
 	isBound := c.poolConn != nil || c.eventTx != nil
 	if isBound {
-		return c.rejectOtherEvent(ctx)
+		return nil, c.rejectOtherEvent(ctx, owner)
 	}
 
-	eventTx, err := c.store.txFromContext(ctx)
-	if err != nil {
-		return err
+	joined, err = handlerctx.JoinTx(ctx, owner.Owns)
+	if errors.Is(err, idempotency.ErrTxEnded) {
+		unjoined.ReportLate(handlerctx.From(ctx), err)
 	}
-	c.eventTx = eventTx
-	return nil
+	if joined != nil {
+		c.eventTx = owner.find(joined.Tx)
+	}
+	return joined, err
 }
 
 // rejectOtherEvent reports and returns an error if c is bound to one event and ctx carries another.
-func (c *conn) rejectOtherEvent(ctx context.Context) error {
-	// txFromContext fails only if ctx's handler has returned, which doesn't change what c is bound
-	// to.
-	eventTx, _ := c.store.txFromContext(ctx)
-	isOtherEvent := eventTx != nil && c.eventTx != nil && eventTx != c.eventTx
+func (c *conn) rejectOtherEvent(ctx context.Context, owner txOwner) error {
+	// Tx fails only if ctx has no running handler, which doesn't change what c is bound to.
+	raw, isOwn, _ := handlerctx.Tx(ctx, owner.Owns)
+	isOtherEvent := isOwn && c.eventTx != nil && owner.find(raw) != c.eventTx
 	if !isOtherEvent {
 		return nil
 	}

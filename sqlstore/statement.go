@@ -75,9 +75,11 @@ func (s *statement) QueryContext(ctx context.Context, values []driver.NamedValue
 	args := toArgs(values)
 
 	// This can't use [conn.run], because the type of rows depends on where the query runs.
-	if err := s.conn.join(ctx); err != nil {
+	joined, err := s.conn.join(ctx)
+	if err != nil {
 		return nil, err
 	}
+	defer joined.Leave()
 
 	if s.conn.eventTx == nil {
 		return s.queryStreamed(ctx, args)

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/logs"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
@@ -36,9 +35,6 @@ func TestIgnoredErrors(t *testing.T) {
 	for name, ignore := range map[string]func(ctx context.Context){
 		"Call":         func(ctx context.Context) { _, _ = pay.Once(ctx, "P-1", 1) },
 		"MarkRollback": func(ctx context.Context) { _ = idempotency.MarkRollback(ctx, errPaper) },
-		"AfterCommit": func(ctx context.Context) {
-			_ = idempotency.AfterCommit(ctx, func(context.Context) error { return nil })
-		},
 	} {
 		inBubble(t, "AfterTheHandlerAreReported/"+name, func(t *testing.T) {
 			log := &logtest.Log{}
@@ -48,7 +44,7 @@ func TestIgnoredErrors(t *testing.T) {
 
 			ignore(kept)
 
-			require.Len(t, log.With("level=ERROR", string(logs.TooLate), "event_id=1", "ignored_test.go:"), 1)
+			require.Len(t, log.With("level=ERROR", "its handler had returned", "event_id=1"), 1)
 		})
 	}
 }

@@ -38,9 +38,6 @@ const (
 	NoContext Label = "statement ran without the message's context, outside the event's transaction"
 
 	OtherStore Label = "handler wrote through the DB of another store, so a retry repeats that write"
-
-	TooLate Label = "statement or message was refused, because its handler had returned, " +
-		"and the event counts as processed"
 )
 
 // These labels are for mistakes in how the store or the database is set up.

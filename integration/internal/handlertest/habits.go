@@ -59,10 +59,9 @@ const (
 	addCredit = "insert into credit values (1)"
 	markEmail = "update email set state = 'sending' where state = 'new'"
 
-	publishCure   = "publish through the outbox (outbox.OpenPublisher) with the handler's context set on the message, or return the message from the handler"
-	markCure      = "leave the handler out of Install, or write the flag through your own pool"
-	goroutineCure = "make the handler wait for its goroutines, or leave the handler out of Install"
-	memoryCure    = "set it in idempotency.AfterCommit or store it in a table"
+	publishCure = "publish through the outbox (outbox.OpenPublisher) with the handler's context set on the message, or return the message from the handler"
+	markCure    = "leave the handler out of Install, or write the flag through your own pool"
+	memoryCure  = "set it in idempotency.AfterCommit or store it in a table"
 )
 
 // habits runs services on one kind of database.
@@ -248,22 +247,6 @@ func (h habits) leftOut(t *testing.T) {
 }
 
 func (h habits) goroutine(t *testing.T) {
-	h.try(t, "left behind", func(a App) habit {
-		var left sync.WaitGroup
-		stopped := make(chan struct{})
-		// The goroutine writes only when the service stops, which is long after the ack.
-		a.Cleanup(func() {
-			close(stopped)
-			left.Wait()
-		})
-		return func(ctx context.Context) error {
-			left.Go(func() {
-				<-stopped
-				_ = a.write(context.WithoutCancel(ctx), addCredit)
-			})
-			return nil
-		}
-	}, "because the handler had already returned", goroutineCure)
 	h.try(t, "awaited", func(a App) habit {
 		return func(ctx context.Context) error {
 			done := make(chan error)

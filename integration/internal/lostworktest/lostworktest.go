@@ -1,5 +1,6 @@
 // Package lostworktest checks, with both stores, that an event doesn't commit without work that its
-// handler has lost, and that no AfterCommit callback runs for work that was rolled back.
+// handler has lost, and that no AfterCommit callback runs for work that was rolled back. It also
+// checks that the work of a goroutine that outlives its handler is done once.
 package lostworktest
 
 import (
@@ -32,6 +33,13 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"RetriesLimitARefusal": func(t *testing.T, d dbtest.Driver) { d.Simulate(t, func(t *testing.T) { testRetries(t, d) }) },
 		"RefusalInABatch":      testRefusalInABatch,
 		"Callbacks":            testCallbacks,
+
+		"LateWrites":             testLateWrites,
+		"LateMessages":           testLateMessages,
+		"WorkThatRacesTheCommit": testWorkThatRacesTheCommit,
+		"TransactionAcrossTheReturn": func(t *testing.T, d dbtest.Driver) {
+			d.Simulate(t, func(t *testing.T) { testTransactionAcrossTheReturn(t, d) })
+		},
 	})
 	drivers.Only("PostgreSQL SQLite").Run(t, dbtest.Scenarios{"EndOfABody": testEndOfABody})
 	drivers.Only("MySQL SQLite").Run(t, dbtest.Scenarios{"LockTimeout": testLockTimeout})

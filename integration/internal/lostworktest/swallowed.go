@@ -189,7 +189,7 @@ func testSwallowedErrors(t *testing.T, d dbtest.Driver) {
 			kept = handle{t: t, ctx: context.WithoutCancel(h.ctx), on: h.on}
 		}))
 
-		db.requireOutcome(t, idempotency.ErrTxEnded.Error(), func(handle) { require.Error(t, kept.try(dbtest.WriteLabel)) })
+		db.requireOutcome(t, "needs the message's context", func(handle) { require.Error(t, kept.try(dbtest.WriteLabel)) })
 	})
 }
 

@@ -103,9 +103,6 @@ func observe(t require.TestingT, s dbtest.Subject, p program, db *sql.DB) []stri
 		err = run(ctx, db)
 	}
 	r.ok("event", err)
-	if r.late != nil {
-		r.late()
-	}
 	if r.forgotten != nil {
 		_ = r.forgotten.Rollback()
 	}

@@ -28,8 +28,6 @@ type recording struct {
 	lines     []string
 	forgotten *sql.Tx
 	kept      *sql.Conn
-	// late runs after the handler has returned.
-	late func()
 }
 
 func (r *recording) note(values ...any) { r.lines = append(r.lines, fmt.Sprintln(values...)) }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
-	"github.com/watermill-idempotency/idempotency/internal/logs"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -172,7 +171,7 @@ func testIgnoredErrorOfAKeptConn(t *testing.T, d dbtest.Driver) {
 	require.ErrorIs(t, err, idempotency.ErrTxEnded)
 	require.NoError(t, conn.Close())
 	require.Equal(t, 1, dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_claim"))
-	require.Len(t, log.With("level=ERROR", string(logs.TooLate), "event_id=1"), 1)
+	require.Len(t, log.With("level=ERROR", "its handler had returned", "event_id=1"), 1)
 }
 
 // Without the library, the subscriber would drop the ack at a shutdown, and the redelivery would make the write.

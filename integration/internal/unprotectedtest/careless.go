@@ -12,7 +12,6 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
-	"github.com/watermill-idempotency/idempotency/internal/logs"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -147,18 +146,6 @@ func testIgnoredMessageWithoutContext(t *testing.T, d dbtest.Driver) {
 	require.Zero(t, dbtest.SelectInt(t, p.db.Pool, read))
 	p.requireWays(0, handlers)
 	p.requireDeadLetters(handlers, "unprotectedtest/careless.go:", "context")
-}
-
-func testOutboxReportsALateMessage(t *testing.T, d dbtest.Driver) {
-	p, kept := newPublishing(t, d), make(chan context.Context, 1)
-	p.add("label", func(ctx context.Context) error { kept <- ctx; return nil })
-	p.start()
-
-	p.send("label", 1)
-	_ = p.box.Publish("labels", message.NewMessageWithContext(<-kept, "too late", nil))
-
-	p.requireWays(0, 0)
-	require.Len(t, p.log.With("level=ERROR", string(logs.TooLate), "event_id=1", "unprotectedtest/careless.go:"), 1)
 }
 
 func reserved(ctx context.Context, role string) *message.Message {

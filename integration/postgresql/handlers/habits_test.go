@@ -61,40 +61,6 @@ func TestSQLiteWorksUnderAnyTestName(t *testing.T) {
 	})
 }
 
-// The goroutine is the handler's only work. The service closes store.DB(), so a statement after its end would show nowhere.
-func TestSlowGoroutineIsFound(t *testing.T) {
-	t.Parallel()
-	for _, kind := range []string{"handler", "batch handler"} {
-		synctest.Test(t, func(t *testing.T) {
-			var left sync.WaitGroup
-			defer left.Wait()
-
-			finding := handlertest.Find(t, "sqlite", func(s *idempotencytest.Service) *message.Router {
-				pool, err := sql.Open(s.Driver, s.DSN+"?_pragma=journal_mode(WAL)&_pragma=busy_timeout(5000)")
-				require.NoError(s, err)
-				s.Cleanup(func() { _ = pool.Close() })
-				store, err := sqlstore.Open(s.Context(), pool, sqlstore.SQLite())
-				require.NoError(s, err)
-				s.Cleanup(func() { _ = store.DB().Close() })
-				handle := message.NoPublishHandlerFunc(func(msg *message.Message) error {
-					ctx := context.WithoutCancel(msg.Context())
-					left.Go(func() {
-						<-time.After(200 * time.Millisecond)
-						_, _ = store.DB().ExecContext(ctx, handlertest.TakeStock)
-					})
-					return nil
-				})
-				if kind == "handler" {
-					return s.Handle(store, handle)
-				}
-				return s.Handle(store, func(msgs []*message.Message) error { return handle(msgs[0]) })
-			}, handlertest.OrderPlaced("O-104"))
-
-			handlertest.RequireParts(t, finding, "because the handler had already returned")
-		})
-	}
-}
-
 // A handler may give up on its goroutine if it fails, because the retry repeats the work.
 func TestGoroutineOfAFailedHandlerIsNoFinding(t *testing.T) {
 	t.Parallel()

@@ -172,6 +172,7 @@ func (rd *round) admit() bool {
 
 	for _, m := range rd.fresh {
 		// The event could be claimed, which shows that no earlier transaction committed it.
+		m.result.UnknownCommit.RuleOut()
 		m.result.UnknownCommit = nil
 
 		if m.isRecalled() {

@@ -2,6 +2,7 @@ package handlerctx
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -18,12 +19,22 @@ type afterCommitCallback struct {
 // AfterCommit registers a callback for [Context.RunAfterCommit]. It returns an error if ctx doesn't
 // belong to a running handler.
 func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error {
-	callback := afterCommitCallback{fn: fn, in: From(ctx).openSavepoints()}
+	c := From(ctx)
+	callback := afterCommitCallback{fn: fn, in: c.openSavepoints()}
 
-	return withRunningHandler(ctx, func(c *Context) {
+	err := withRunningHandler(ctx, func(*Context) {
 		c.Tracer.TxUsed(c)
 		c.afterCommit = append(c.afterCommit, callback)
 	})
+	if err == nil || c == nil {
+		return err
+	}
+
+	// After the commit, the caller's writes go to the pool, so it has to act as outside a handler.
+	if waitErr := c.AwaitCommit(ctx); waitErr != nil {
+		return waitErr
+	}
+	return fmt.Errorf("%w: %w", err, fault.ErrNoTx)
 }
 
 // RunAfterCommit runs the [AfterCommit] callbacks that haven't run yet, and reports whether they
@@ -34,19 +45,15 @@ func (c *Context) RunAfterCommit(
 	timeout time.Duration,
 	info func() event.Info,
 ) (hasTimedOut bool) {
+	// If COMMIT got no response, this is the first that the handler's goroutines hear of it.
+	c.Settle(OutcomeCommitted)
+
 	// No lock is needed, because nothing can be registered once the handler has returned.
 	callbacks := c.afterCommit
 	c.afterCommit = nil
 	if len(callbacks) == 0 {
 		return false
 	}
-
-	// A callback may publish with its handler's context, or with that of another event in the
-	// batch, instead of the one we pass it. The flag tells [AwaitsCommit] about the commit in those
-	// cases too.
-	first := c.firstInBatch()
-	first.isAfterCommit.Store(true)
-	defer first.isAfterCommit.Store(false)
 
 	deadline := time.Now().Add(timeout)
 	ctx = WithScope(context.WithoutCancel(ctx), Committed)
@@ -107,6 +114,11 @@ func (c *Context) Wake() {
 	for _, w := range c.wakers {
 		w.Wake()
 	}
+}
+
+// SharesTx reports whether other, which may be nil, has the same transaction as c.
+func (c *Context) SharesTx(other *Context) bool {
+	return other != nil && other.firstInBatch() == c.firstInBatch()
 }
 
 // firstInBatch returns the context that holds the state shared by c's whole batch. For an event

@@ -11,9 +11,8 @@ type Tracer interface {
 	// through [AfterCommit].
 	TxUsed(c *Context)
 
-	// TxMissed is called when one of the handler's statements has run outside the transaction, or
-	// came too late for it. location is the file and line in the user's code, or empty if that code is
-	// the caller.
+	// TxMissed is called when one of the handler's statements has run outside the transaction.
+	// location is the file and line in the user's code, or empty if that code is the caller.
 	TxMissed(c *Context, miss Miss, location string)
 }
 
@@ -28,25 +27,4 @@ const (
 
 	// OtherStore means that a statement wrote through the DB of a store with a different pool.
 	OtherStore
-
-	// TooLate means that a statement or message was refused because the handler had already
-	// returned.
-	TooLate
 )
-
-// ReportLateUse tells the [Tracer] that a statement or message was refused because the handler had
-// returned. If the attempt failed, nothing is reported, since the retry will repeat the work. c may
-// be nil.
-func (c *Context) ReportLateUse() {
-	if c == nil {
-		return
-	}
-
-	c.mu.Lock()
-	isWorkLost := c.state == stateSucceeded && c.rollbackCause == nil
-	c.mu.Unlock()
-
-	if isWorkLost {
-		c.Tracer.TxMissed(c, TooLate, "")
-	}
-}
