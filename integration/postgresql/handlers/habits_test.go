@@ -3,10 +3,7 @@ package handlers
 import (
 	"context"
 	"database/sql"
-	"sync"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/stdlib"
