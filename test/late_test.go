@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -97,13 +98,12 @@ func TestLateWrite(t *testing.T) {
 				b.add("count")
 				b.start(t)
 				var previous <-chan struct{}
-				isDue := false
+				var firstTx atomic.Value
 				b.store.wrap = func(tx idempotency.Tx) idempotency.Tx {
 					return hookedTx{Tx: tx, commit: func(ctx context.Context) error {
-						if !isDue {
+						if firstTx.Load() != tx.Raw() {
 							return tx.Commit(ctx, nil)
 						}
-						isDue = false
 						<-time.After(time.Minute)
 						return c.commit(ctx, tx)
 					}}
@@ -115,7 +115,7 @@ func TestLateWrite(t *testing.T) {
 					}
 
 					// Neither a later run nor a callback may deadlock by waiting for the goroutine.
-					if isDue = previous == nil; !isDue {
+					if !firstTx.CompareAndSwap(nil, handlerctx.From(last.Context()).Tx) {
 						<-previous
 					}
 					done := late.start(context.WithoutCancel(last.Context()))
