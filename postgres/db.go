@@ -46,8 +46,9 @@ var (
 // with [idempotency.ErrTxEnded] otherwise.
 //
 // With any other context, DB uses the pool. Inside a handler, a retry would repeat such a write, so
-// DB refuses it and the attempt fails. It can't recognize one that comes from another goroutine. To
-// bypass the transaction on purpose, use the real pool or set [idempotency.WithUnprotectedWrites].
+// DB refuses it and the attempt fails. It can't recognize one that comes from another goroutine. It
+// also refuses a write with the context of a handler whose store is on another pool. To bypass the
+// transaction on purpose, use the real pool or set [idempotency.WithUnprotectedWrites].
 //
 // If DB refuses a statement or transaction, the attempt fails even if the handler swallows the
 // error. The manual and the package comment list the other [differences from a pool].

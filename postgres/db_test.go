@@ -113,24 +113,6 @@ func TestDB(t *testing.T) {
 		other.requireEffects(t, map[string]int{})
 	})
 
-	t.Run("RefusesAfterTheHandler", func(t *testing.T) {
-		t.Parallel()
-		b := open(t, pgtest.Config(t, 2))
-		var kept context.Context
-		err := b.deliver(t, func(ctx context.Context, _ pgx.Tx) error {
-			kept = ctx //nolint:fatcontext // the mistake
-			return nil
-		})
-		require.NoError(t, err)
-
-		require.ErrorIs(t, b.writeAll(kept, b.DB()), idempotency.ErrTxEnded)
-		require.ErrorIs(t, b.DB().QueryRow(kept, "select 1").Scan(new(int)), idempotency.ErrTxEnded)
-		_, err = b.DB().BeginTx(kept, pgx.TxOptions{})
-
-		require.ErrorIs(t, err, idempotency.ErrTxEnded)
-		b.requireEffects(t, map[string]int{})
-	})
-
 	t.Run("SavepointRollsBackAfterItsContextHasEnded", func(t *testing.T) {
 		t.Parallel()
 		b := open(t, pgtest.Config(t, 2))

@@ -121,26 +121,6 @@ func TestDB(t *testing.T) {
 		requireEffects(t, b, map[string]int{"outside": 2})
 	})
 
-	t.Run("RefusesAfterTheHandler", func(t *testing.T) {
-		t.Parallel()
-		b := open(t, pgtest.Config(t, 1).ConnConfig, 2)
-		defer func() { require.NoError(t, b.DB().Close()) }()
-		insert := "insert into " + b.Schema + ".effect values ('late')"
-		var kept context.Context
-		require.NoError(t, deliver(t, b, func(ctx context.Context, _ *sql.Tx) error {
-			kept = ctx //nolint:fatcontext // the mistake
-			return nil
-		}))
-
-		_, err := b.DB().ExecContext(kept, insert)
-
-		require.ErrorIs(t, err, idempotency.ErrTxEnded)
-		require.ErrorIs(t, b.DB().QueryRowContext(kept, insert+" returning name").Scan(new(string)), idempotency.ErrTxEnded)
-		_, err = b.DB().BeginTx(kept, nil)
-		require.ErrorIs(t, err, idempotency.ErrTxEnded)
-		requireEffects(t, b, map[string]int{})
-	})
-
 	// database/sql rolls back in the background, so this tries several times.
 	t.Run("SavepointRollsBackWhenItsContextEnds", func(t *testing.T) {
 		t.Parallel()

@@ -36,8 +36,6 @@ const (
 	UnusedTx Label = "no handler has used the event's transaction yet"
 
 	NoContext Label = "statement ran without the message's context, outside the event's transaction"
-
-	OtherStore Label = "handler wrote through the DB of another store, so a retry repeats that write"
 )
 
 // These labels are for mistakes in how the store or the database is set up.

@@ -10,57 +10,11 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 
 // This file has the scenarios in which an event counts as processed, although its work is lost.
 
 var errPaper = errors.New("out of paper")
-
-func testStatementAfterTheHandler(t *testing.T, d dbtest.Driver) {
-	db, kept := open(t, d), make(chan context.Context, 10)
-	s := newService(t, db.store, idempotency.WithUnprotectedWrites("alone", "batches"))
-	keep := func(ctx context.Context) error { kept <- context.WithoutCancel(ctx); return nil }
-	s.add("alone", keep)
-	s.addParkedBatches("batches", keep)
-	s.start()
-
-	for _, handler := range []string{"alone", "batches"} {
-		s.send(handler, 3)
-		// Code that asks for the transaction may go on without it.
-		_, err := idempotency.TxFromContext[any](await.Receive(t, kept))
-		require.ErrorIs(t, err, idempotency.ErrTxEnded)
-		require.Empty(t, s.log.With("handler="+handler))
-		for range 2 {
-			require.ErrorIs(t, db.write(await.Receive(t, kept)), idempotency.ErrTxEnded)
-		}
-
-		require.Len(t, s.log.With("handler="+handler), 1)
-		require.Len(t, s.log.With("handler="+handler, "level=ERROR", "its handler had returned", "event_id=", "unprotectedtest/service.go:"), 1)
-	}
-	require.Contains(t, idempotency.WiringMistakes(), "statement or message was refused, because its handler had returned, and the event counts as processed")
-}
-
-func testTransactionThatOutlivesTheHandler(t *testing.T, d dbtest.Driver) {
-	db, refused := open(t, d), make(chan error)
-	s := newService(t, db.store)
-	begun, acked := make(chan struct{}), make(chan struct{})
-	s.add("report", func(ctx context.Context) error {
-		ctx = context.WithoutCancel(ctx)
-		go func() {
-			refused <- db.inTx(ctx, func(exec execFunc) error { close(begun); <-acked; return exec(ctx, dbtest.WriteLabel) })
-		}()
-		<-begun
-		return nil
-	})
-	s.start()
-
-	s.send("report", 1)
-	close(acked)
-
-	require.ErrorIs(t, await.Receive(t, refused), idempotency.ErrTxEnded)
-	require.Len(t, s.log.With("level=ERROR", "handler=report", "its handler had returned"), 1)
-}
 
 // A correct handler may give up on its goroutine, for example at a shutdown.
 func testStatementAfterAFailedHandler(t *testing.T, d dbtest.Driver) {

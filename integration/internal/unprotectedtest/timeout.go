@@ -85,6 +85,9 @@ func (db database) lateSteps(t *testing.T, otherPool *sql.DB) (harmless, costly 
 		"transaction that only reads": func(ctx context.Context, mail func()) {
 			_ = db.inTx(ctx, func(exec execFunc) error { defer mail(); return exec(ctx, read) })
 		},
+		"transaction that changes no row": func(ctx context.Context, mail func()) {
+			_ = db.inTx(ctx, func(exec execFunc) error { defer mail(); return exec(ctx, "delete from effect where 1 = 0") })
+		},
 		"rejected statement without the deadline": func(ctx context.Context, mail func()) {
 			mail()
 			ctx = context.WithoutCancel(ctx)

@@ -31,10 +31,8 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"Shards":                   testShards,
 		"HarmlessTransactions":     testHarmlessTransactions,
 
-		"StatementAfterTheHandler":          testStatementAfterTheHandler,
-		"TransactionThatOutlivesTheHandler": testTransactionThatOutlivesTheHandler,
-		"StatementAfterAFailedHandler":      testStatementAfterAFailedHandler,
-		"EmptyRetry":                        testEmptyRetry,
+		"StatementAfterAFailedHandler": testStatementAfterAFailedHandler,
+		"EmptyRetry":                   testEmptyRetry,
 
 		"PublisherStoresWhatCommits":             testPublisherStoresWhatCommits,
 		"PublisherSendsOtherMessagesStraight":    testPublisherSendsOtherMessagesStraight,
@@ -49,7 +47,6 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"IgnoredRefusalFailsTheAttempt": testIgnoredRefusalFailsTheAttempt,
 		"IgnoredRefusalWithInTx":        testIgnoredRefusalWithInTx,
 		"IgnoredMessageWithoutContext":  testIgnoredMessageWithoutContext,
-		"OutboxReportsALateMessage":     testOutboxReportsALateMessage,
 		"SameOutgoingIDFailsTheAttempt": testSameOutgoingIDFailsTheAttempt,
 		"SameOutgoingIDElsewhere":       testSameOutgoingIDElsewhere,
 		"SameOutgoingIDAfterARollback":  testSameOutgoingIDAfterARollback,

@@ -8,16 +8,12 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/fault"
+	"github.com/watermill-idempotency/idempotency/internal/limits"
 )
 
 // A handler's goroutines may outlive it. What they've begun in the event's transaction gets to
 // finish there before the commit. Anything later waits for the outcome, and runs outside the
 // transaction if that has committed. It's refused after a rollback, since the retry will repeat it.
-
-// openTxWait is how long the commit waits for a transaction that a goroutine has begun on the
-// store's DB. That's usually a few statements. The wait has to end, because the transaction may have
-// been leaked, or may be waiting for the ack.
-const openTxWait = 3 * time.Second
 
 // Outcome is what became of a handler's transaction.
 type Outcome int32
@@ -47,7 +43,7 @@ type lateWork struct {
 
 	hasReturned bool
 
-	// hasWaitedOut is set once openTxWait is over.
+	// hasWaitedOut is set once [limits.OpenTxWait] is over.
 	hasWaitedOut bool
 
 	// changed and settled are nil until something has to wait for them.
@@ -85,7 +81,7 @@ func (c *Context) Leave() {
 }
 
 // KeepOpen delays the commit for a transaction that was begun with ctx on the store's DB, until
-// release is called or [openTxWait] is over. release may be called more than once.
+// release is called or [limits.OpenTxWait] is over. release may be called more than once.
 func KeepOpen(ctx context.Context) (release func()) {
 	c := From(ctx)
 
@@ -119,7 +115,7 @@ func (c *Context) awaitJoinedWork() {
 		return
 	}
 
-	timer := time.AfterFunc(openTxWait, func() {
+	timer := time.AfterFunc(limits.OpenTxWait, func() {
 		c.updateLateWork(func(l *lateWork) { l.hasWaitedOut = true })
 	})
 	defer timer.Stop()

@@ -11,20 +11,8 @@ type Tracer interface {
 	// through [AfterCommit].
 	TxUsed(c *Context)
 
-	// TxMissed is called when one of the handler's statements has run outside the transaction.
-	// location is the file and line in the user's code, or empty if that code is the caller.
-	TxMissed(c *Context, miss Miss, location string)
+	// TxMissed is called when one of the handler's queries has run without its context, or on a
+	// connection or transaction that was taken from the pool without it. location is the file and line
+	// in the user's code, or empty if that code is the caller.
+	TxMissed(c *Context, location string)
 }
-
-// Miss is the reason why a statement or outgoing message didn't become part of the handler's
-// transaction.
-type Miss uint8
-
-const (
-	// NoContext means that a query ran without the handler's context, or on a connection or
-	// transaction that was taken from the pool without it.
-	NoContext Miss = iota
-
-	// OtherStore means that a statement wrote through the DB of a store with a different pool.
-	OtherStore
-)

@@ -36,7 +36,7 @@ func (f *findings) report(c *handlerctx.Context, reads *readState) {
 	for pool, location := range f.reads {
 		if pool.Owns(c.Tx) {
 			reads.isReported.Store(true)
-			c.Tracer.TxMissed(c, handlerctx.NoContext, location)
+			c.Tracer.TxMissed(c, location)
 		}
 	}
 }
