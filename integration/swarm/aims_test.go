@@ -21,7 +21,7 @@ const (
 	deploying = noFaults + noFlaws + "hides-ended-context=on restarts=on two-handlers=on two-instances= timeout= call= slow-events= long-run= long-outage= "
 
 	noCarelessness = "plugin-middleware= early-acks= swallows-errors= writes-without-context= messages-without-context= " +
-		"rejected-messages= repeated-ids= overlapping-transactions= commits-as-sql= lock-timeouts= writes-after-timeout= outlasts-timeout= "
+		"rejected-messages= repeated-ids= overlapping-transactions= commits-as-sql= lock-timeouts= writes-after-timeout= outlasts-timeout= late-writes= "
 	slipping = noFlaws + "two-handlers=on call= backlog= long-run= long-outage= "
 
 	delaying = "outbox=plain|keyed delays=metadata|context backlog= long-run= long-outage= call= "
@@ -43,6 +43,7 @@ var aims = map[string]string{
 	"A deployment cuts no handler short":                               deploying + "handler=plain|batch|ordered",
 	"No run commits part of an event":                                  slipping + "writes-without-context=on overlapping-transactions=on commits-as-sql=on",
 	"A Timeout reruns no handler that has finished":                    noFaults + noFlaws + "timeout=first|last outlasts-timeout=on handler=plain call= backlog= long-run= long-outage=",
+	"A goroutine's late write follows the outcome of its run":          "late-writes=on errors=on refused-commits=on backlog= long-run= long-outage=",
 	"No payment is made twice":                                         "call=repeat bad-provider=on backlog=",
 	"An effect has the receipt of its payment":                         "call=plain backlog=",
 	"A deployment leaves no uncertain call":                            "call=plain poison-queue=on parking= bad-provider= restarts=on rebalances=on delivery=serial two-handlers=on backlog= crashes= bad-database= lag=",

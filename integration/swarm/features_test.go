@@ -38,6 +38,8 @@ var (
 	timeout      = choice("timeout", off, off, "first", "last", "inside")
 	copiesEvents = choice("copying-middleware", off, off, off, "on")
 
+	// The handler starts a goroutine that writes after the handler has returned.
+	lateWrites = choice("late-writes", off, off, "on")
 	// In some events, the handler finishes correctly after its Timeout has expired.
 	outlastsTimeout = choice("outlasts-timeout", off, off, "on").onlyIf(setup.hasRouterTimeout)
 

@@ -35,6 +35,8 @@ const (
 	finished       kind = "message of the last step published"
 	hidError       kind = "handler hides the end of its context"
 	outlasted      kind = "handler finishes after its Timeout"
+	wroteLate      kind = "handler's goroutine has written"
+	refusedLate    kind = "handler's goroutine is refused"
 	lostWrite      kind = "handler swallows a failed write"
 	deadLetter     kind = "dead letter published"
 	refused        kind = "returned message not published"

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency"
 )
 
 // This file follows correct handlers whose work comes late.
@@ -42,6 +44,36 @@ func (in *instance) mailPastTimeout(ctx context.Context, subject string) {
 
 	deadline, _ := ctx.Deadline()
 	_ = sleep(in.alive, time.Until(deadline)+time.Millisecond)
+}
+
+// writeLate is called as the handler returns. The goroutine's write may find the commit under way.
+func (in *instance) writeLate(ctx context.Context, row effect) {
+	if !in.has(lateWrites) || dice(in.seed, "late write", row.subject).IntN(3) != 0 {
+		return
+	}
+
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stopWatching := context.AfterFunc(in.alive, cancel)
+	in.open.Add(1)
+
+	go func() {
+		defer in.open.Add(-1)
+		defer stopWatching()
+		defer cancel()
+
+		// Until the handler has really returned, the write would still join its transaction.
+		for _, err := idempotency.TxFromContext[any](ctx); err == nil; _, err = idempotency.TxFromContext[any](ctx) {
+			<-time.After(time.Millisecond)
+		}
+
+		switch err := in.exec(ctx, "insert into scratch values (2)"); {
+		case err == nil:
+			in.use(lateWrites)
+			in.note(in.name, wroteLate, row.subject, row.run)
+		case errors.Is(err, idempotency.ErrTxEnded):
+			in.note(in.name, refusedLate, row.subject, row.run)
+		}
+	}()
 }
 
 // isRerunDespiteSuccess reports whether the library has failed the attempt that ended at finish,

@@ -38,6 +38,11 @@ var eventRules = map[string]func(c *course) bool{
 	"A Timeout reruns no handler that has finished": func(c *course) bool {
 		return !slices.ContainsFunc(c.find(outlasted, c.subject), c.isRerunDespiteSuccess)
 	},
+	"A goroutine's late write follows the outcome of its run": func(c *course) bool {
+		isRepeated := slices.ContainsFunc(c.find(wroteLate, c.subject), func(e entry) bool { return !c.isOfCommittedRun(e) })
+		isLost := slices.ContainsFunc(c.find(refusedLate, c.subject), c.isOfCommittedRun)
+		return !isRepeated && (!isLost || c.mayHaveMissedItsCommit())
+	},
 
 	"No payment is made twice": func(c *course) bool { return len(c.find(charged, c.payment)) <= 1 },
 	"An effect has the receipt of its payment": func(c *course) bool {
