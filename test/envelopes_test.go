@@ -86,6 +86,8 @@ func TestEnvelopeKeepsTheDigestsOfOtherReleases(t *testing.T) {
 	require.Equal(t, digestOf(first)[8:], storedFingerprint(t, subscriber, first)[1:25], "a redelivery matches the first digest")
 
 	stored := append(append([]byte{3}, digestOf(first)[8:]...), digestOf(withoutID)[8:]...)
+	require.Equal(t, stored, storedFingerprint(t, idempotency.WithIgnoredFields("id"), first))
+
 	idem, err := idempotency.New(claimedStore{setup(t).store, stored}, subscriber, idempotency.WithIgnoredFields("id"))
 	require.NoError(t, err)
 
