@@ -80,7 +80,7 @@ func (db *DB) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, err
 	to, joined := db.targetFor(ctx)
 	defer joined.Leave()
 
-	return to.Query(ctx, sql, args...)
+	return to.Query(ctx, sql, args...) //nolint:sqlclosecheck // The caller closes the rows.
 }
 
 // QueryRow executes a query that's expected to return at most one row.

@@ -65,7 +65,7 @@ func (r *bufferedRows) Next() bool {
 }
 
 func (r *bufferedRows) Scan(dest ...any) error {
-	if r.isErrorOnly() {
+	if r.err != nil {
 		return r.err
 	}
 
@@ -76,7 +76,7 @@ func (r *bufferedRows) Scan(dest ...any) error {
 	}
 
 	if r.current == nil {
-		return r.keep(cmp.Or(r.err, errNoCurrentRow))
+		return r.keep(errNoCurrentRow)
 	}
 	return r.keep(r.decoder.scan(r.fields, r.current, dest))
 }
@@ -108,7 +108,7 @@ func (r *bufferedRows) Values() ([]any, error) {
 	return values, nil
 }
 
-// keep returns err, and saves it for Err unless there's an earlier one.
+// keep returns err, and saves it for Err unless a RowScanner has swallowed an earlier one.
 func (r *bufferedRows) keep(err error) error {
 	r.err = cmp.Or(r.err, err)
 	return err

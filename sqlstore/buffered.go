@@ -19,8 +19,11 @@ type bufferedRows struct {
 	// err is the error that followed the last row. It's cleared once the handler has received it.
 	err error
 
-	// closed comes from [handlertx.EventTx.WatchRows], and may be nil.
-	closed func(hasUnread bool)
+	// read counts the rows that the handler has received.
+	read int
+
+	// onCutShort is called if the rows are closed while the handler may still want more of them.
+	onCutShort func()
 }
 
 var _ proxyRows = (*bufferedRows)(nil)
@@ -90,6 +93,7 @@ func (r *bufferedRows) Next(dest []driver.Value) error {
 
 	copy(dest, r.remaining[0])
 	r.remaining = r.remaining[1:]
+	r.read++
 	return nil
 }
 
@@ -113,8 +117,10 @@ func (r *bufferedRows) NextResultSet() error {
 // Close implements [driver.Rows]. It returns the pending error if the handler stopped reading
 // before it.
 func (r *bufferedRows) Close() error {
-	if r.closed != nil {
-		r.closed(len(r.remaining) > 0 || len(r.laterSets) > 0)
+	// A handler that only wants the first row often leaves the rest open until it returns.
+	hasUnread := len(r.remaining) > 0 || len(r.laterSets) > 0
+	if hasUnread && r.read != 1 {
+		r.onCutShort()
 	}
 	return r.takeError()
 }

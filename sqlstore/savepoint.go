@@ -26,6 +26,8 @@ func (c *conn) beginSavepoint(ctx context.Context, options sql.TxOptions) (drive
 		return nil, err
 	}
 
+	c.eventTx.hasSQLTx.Store(true)
+
 	outerSource := c.source
 	c.source.Savepoint = savepoint
 	return repositoryTx{savepoint: savepoint, conn: c, outerSource: outerSource}, nil

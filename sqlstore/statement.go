@@ -127,7 +127,8 @@ func (s *statement) queryBuffered(ctx context.Context, args []any) (driver.Rows,
 		return nil, err
 	}
 
-	rows.closed = s.conn.eventTx.WatchRows(ctx, s.conn.source)
+	eventTx, from := s.conn.eventTx, s.conn.source
+	rows.onCutShort = func() { eventTx.NoteUnreadRows(ctx, from) }
 	return s.conn.withDriverScans(rows, rows.scanWithDriver(source)), nil
 }
 

@@ -119,6 +119,9 @@ var callbackCases = map[string]callbackCase{
 		for _, write := range []func(tx handle){
 			func(tx handle) { tx.exec(insert + "; " + updateNothing) },
 			func(tx handle) { tx.exec("with added as (" + insert + ") " + updateNothing) },
+			func(tx handle) {
+				tx.exec("with added as (" + insert + " returning name) select from added where false")
+			},
 			func(tx handle) { tx.exec("do $$ begin " + insert + "; end $$") },
 			func(tx handle) { tx.sendBatch(insert, updateNothing) },
 		} {

@@ -85,9 +85,9 @@ func (db database) lateWrites(t *testing.T) map[string]func(ctx context.Context)
 // keepContext runs a handler, and returns a detached context of that run.
 func (db database) keepContext(t *testing.T, shouldCommit bool) (kept context.Context) {
 	err := db.deliver(t, db.middleware(t), func(h handle) {
-		kept = context.WithoutCancel(h.ctx)
+		kept = context.WithoutCancel(h.ctx) //nolint:fatcontext // The handler runs once.
 		if !shouldCommit {
-			require.NoError(t, idempotency.MarkRollback(h.ctx, nil))
+			require.NoError(t, idempotency.MarkRollback(kept, nil))
 		}
 	})
 	require.Equal(t, shouldCommit, err == nil, err)
@@ -128,9 +128,9 @@ func testLateMessages(t *testing.T, d dbtest.Driver) {
 		require.Error(t, db.deliver(t, db.middleware(t), func(handle) { _ = to.Publish("labels", label(committed)) }))
 	}
 
-	require.Len(t, broker.Messages, 3)
+	require.Empty(t, broker.Messages, "a late message must not overtake those of its event")
 	require.Equal(t, 2, dbtest.SelectInt(t, db.Pool, "select count(*) from idempotency_outbox_delayed"))
-	require.Equal(t, 3, outboxtest.Backlog(t, box))
+	require.Equal(t, 6, outboxtest.Backlog(t, box))
 }
 
 // Each goroutine's work lands before, during or after the commit, and the pool has one connection.
@@ -212,6 +212,18 @@ func testTransactionAcrossTheReturn(t *testing.T, d dbtest.Driver) {
 	eventErr, writeErr = straddle(1, time.Minute)
 	require.ErrorContains(t, eventErr, "left a transaction open")
 	require.ErrorIs(t, writeErr, idempotency.ErrTxEnded)
+	require.Empty(t, db.takeEffects(t))
+
+	// The goroutine's rollback undoes nothing that the handler's callback could depend on.
+	hasCalledBack := false
+	require.NoError(t, db.deliver(t, db.middleware(t), func(h handle) {
+		h.ctx = context.WithoutCancel(h.ctx)
+		tx := h.begin()
+		time.AfterFunc(time.Second, func() { tx.write("undone"); tx.rollback() })
+
+		require.NoError(t, idempotency.AfterCommit(h.ctx, func(context.Context) error { hasCalledBack = true; return nil }))
+	}))
+	require.True(t, hasCalledBack)
 	require.Empty(t, db.takeEffects(t))
 
 	// database/sql ends this transaction along with the handler's context.

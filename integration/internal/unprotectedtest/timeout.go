@@ -124,11 +124,11 @@ func (db database) lateSteps(t *testing.T, otherPool *sql.DB) (harmless, costly 
 		}
 	}
 
-	addSteps := db.addSQLSteps
 	if _, ok := db.store.(*postgres.Store); ok {
-		addSteps = db.addPgxSteps
+		db.addPgxSteps(t, harmless, costly)
+	} else {
+		db.addSQLSteps(t, otherPool, harmless, costly)
 	}
-	addSteps(t, harmless, costly)
 	return harmless, costly
 }
 
@@ -163,17 +163,18 @@ func (db database) addPgxSteps(t *testing.T, harmless, costly map[string]lateSte
 	})
 }
 
-func (db database) addSQLSteps(t *testing.T, harmless, costly map[string]lateStep) {
+func (db database) addSQLSteps(t *testing.T, otherPool *sql.DB, harmless, costly map[string]lateStep) {
 	type queryFunc func(ctx context.Context, text string, args ...any) (*sql.Rows, error)
 
-	// readRows mails after the first row, reads up to limit rows, and ignores the rows' Err.
+	// readRows mails after the second row, or the first if that's all it wants. It reads
+	// up to limit rows, and ignores the rows' Err.
 	readRows := func(ctx context.Context, query queryFunc, text string, limit int, mail func()) (count int) {
 		rows, err := query(ctx, text) //nolint:rowserrcheck // The handler is careless.
 		require.NoError(t, err)
 		defer func() { _ = rows.Close() }()
 
 		for count < limit && rows.Next() {
-			if count++; count == 1 {
+			if count++; count == min(2, limit) {
 				mail()
 			}
 		}
@@ -189,8 +190,17 @@ func (db database) addSQLSteps(t *testing.T, harmless, costly map[string]lateSte
 		"first of several rows": func(ctx context.Context, mail func()) {
 			readRows(ctx, db.DB().QueryContext, threeRows, 1, mail)
 		},
-		"loop over rows": func(ctx context.Context, mail func()) {
-			require.Equal(t, 3, readRows(ctx, db.DB().QueryContext, threeRows, 4, mail))
+		"unread rows with a later deadline of their own": func(ctx context.Context, mail func()) {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), handlerTimeout+time.Second)
+			defer cancel()
+			readRows(ctx, db.DB().QueryContext, threeRows, 2, mail)
+		},
+		"optional query in another pool's transaction": func(ctx context.Context, mail func()) {
+			tx, err := otherPool.BeginTx(context.WithoutCancel(ctx), nil)
+			require.NoError(t, err)
+			defer func() { _ = tx.Rollback() }()
+			mail()
+			require.Error(t, dbtest.ErrorOf(tx.ExecContext(ctx, read)))
 		},
 		"only row with a derived context": func(ctx context.Context, mail func()) {
 			ctx, cancel := context.WithCancel(ctx)
@@ -200,6 +210,9 @@ func (db database) addSQLSteps(t *testing.T, harmless, costly map[string]lateSte
 	})
 
 	maps.Copy(costly, map[string]lateStep{
+		"loop over rows": func(ctx context.Context, mail func()) {
+			writeAfterLoop(ctx, db.DB().QueryContext, mail)
+		},
 		"loop with a derived context": func(ctx context.Context, mail func()) {
 			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()

@@ -8,42 +8,39 @@ import (
 	"weak"
 )
 
-// This file finds out what database/sql is about to do about an expired context. It refuses a
-// statement or closes a result without telling the driver why, so the store can't see that loss.
+// This file finds out that database/sql is about to refuse a statement because its context has
+// expired. It doesn't tell the driver, so the store can't see that loss.
 //
 // If we stop recognizing its frames, a handler that swallows such an error commits without the
 // statement, as it would on a pool. TestCanceledStatements guards against that.
 
-// SQLStep is what database/sql does next if the context that it's consulting has ended.
-type SQLStep uint8
+// SQLRefusal says where a statement was going when database/sql found that its context had ended.
+type SQLRefusal uint8
 
 const (
-	// NotSQL means that something else made the call, or that the statement is for a user's own pool.
-	NotSQL SQLStep = iota
+	// NotRefused means that there's no statement, or that it's for one of the user's own pools.
+	NotRefused SQLRefusal = iota
 
-	// SQLRefusesOnDB means that a statement on a store's DB is refused.
-	SQLRefusesOnDB
+	// RefusedOnDB means that the statement was for a store's DB.
+	RefusedOnDB
 
-	// SQLRefusesInTx means that a statement in some *sql.Tx is refused.
-	SQLRefusesInTx
-
-	// SQLClosesRows means that some *sql.Rows are closed.
-	SQLClosesRows
+	// RefusedInTx means that the statement was for some *sql.Tx.
+	RefusedInTx
 )
 
 // storeDBs is the set of weak pointers to the DBs that [AddStoreDB] has been given.
 var storeDBs sync.Map
 
-// AddStoreDB lets [SQLStepOf] tell db from the user's other pools.
+// AddStoreDB lets [SQLRefusalOf] tell db from the user's other pools.
 func AddStoreDB(db *sql.DB) {
 	key := weak.Make(db)
 	storeDBs.Store(key, nil)
 	runtime.AddCleanup(db, storeDBs.Delete, any(key))
 }
 
-// SQLStepOf classifies the caller of a context's Done or Err method, and must be called before that
-// method returns.
-func SQLStepOf(caller uintptr) SQLStep {
+// SQLRefusalOf classifies the caller of an ended context's Done method, and must be called before
+// that method returns.
+func SQLRefusalOf(caller uintptr) SQLRefusal {
 	frame, _ := runtime.CallersFrames([]uintptr{caller}).Next()
 
 	switch frame.Function {
@@ -51,15 +48,13 @@ func SQLStepOf(caller uintptr) SQLStep {
 		// Nothing else shows which DB is asking, but it calls Done with its mutex held.
 		for key := range storeDBs.Range {
 			if isLocked(key.(weak.Pointer[sql.DB]).Value()) { //nolint:forcetypeassert // Nothing else is stored.
-				return SQLRefusesOnDB
+				return RefusedOnDB
 			}
 		}
 	case "database/sql.(*Tx).grabConn":
-		return SQLRefusesInTx
-	case "database/sql.(*Rows).awaitDone":
-		return SQLClosesRows
+		return RefusedInTx
 	}
-	return NotSQL
+	return NotRefused
 }
 
 // isLocked reports whether db's mutex stays locked. Other goroutines only hold it for a moment.

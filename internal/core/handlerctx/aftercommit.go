@@ -55,6 +55,13 @@ func (c *Context) RunAfterCommit(
 		return false
 	}
 
+	// A callback may publish with its handler's context, or with that of another event in the
+	// batch, instead of the one we pass it. The flag tells [AwaitsCommit] about the commit in those
+	// cases too.
+	first := c.firstInBatch()
+	first.isAfterCommit.Store(true)
+	defer first.isAfterCommit.Store(false)
+
 	deadline := time.Now().Add(timeout)
 	ctx = WithScope(context.WithoutCancel(ctx), Committed)
 	ctx = context.WithValue(ctx, callbackOwnerKey{}, c)

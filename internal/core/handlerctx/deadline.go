@@ -19,63 +19,32 @@ var ErrTimedOut = fault.Incomplete(fmt.Errorf("the handler returned nil although
 	"raise the Timeout, or have the handler use context.WithoutCancel(msg.Context()) for its statements "+
 	"(see docs/guides/middleware.md#timeout): %w", context.DeadlineExceeded))
 
-// IsTimeout reports whether an expired deadline was the message's, rather than a shorter one that the
-// handler gave to part of its work. Call it after [Context.Complete]. c may be nil.
+// IsTimeout reports whether a deadline is the message's, rather than one that the handler gave to
+// part of its work. Call it after [Context.Complete]. c may be nil.
 func (c *Context) IsTimeout(deadline time.Time) bool {
-	return c != nil && !c.timeout.IsZero() && !deadline.Before(c.timeout)
-}
-
-// noteTimeout records the message's deadline. A Timeout inside the transaction leaves its context on
-// the message, and can only expire sooner than c.
-func (c *Context) noteTimeout() {
-	var ok bool
-	if c.timeout, ok = c.Msg.Context().Deadline(); !ok {
-		c.timeout, _ = c.Deadline()
-	}
-}
-
-// KeepRows keeps the handler's Timeout from closing buffered rows that database/sql watches with
-// ctx, until release is called. It returns nil if ctx has a cancellation of its own, which can't be
-// held back.
-//
-// Once they were closed, a handler that only wanted the first row would look like one whose loop was
-// cut short.
-func KeepRows(ctx context.Context) (release func()) {
-	c := From(ctx)
-	if c == nil || ctx.Done() != c.watchedDone() {
-		return nil
+	if c == nil {
+		return false
 	}
 
-	c.keptRows.Add(1)
-	return func() { c.keptRows.Add(-1) }
+	outer, _ := c.Deadline()
+	return deadline.Equal(outer) || deadline.Equal(c.innerDeadline)
 }
 
 // noteRefusedStatement is called by Done after the deadline.
 func (c *Context) noteRefusedStatement(caller uintptr) {
-	step := compat.SQLStepOf(caller)
-	if step == compat.SQLRefusesOnDB || step == compat.SQLRefusesInTx && c.hasSQLTx() {
+	refusal := compat.SQLRefusalOf(caller)
+	if refusal == compat.RefusedOnDB || (refusal == compat.RefusedInTx && c.hasSQLTx()) {
 		c.ifRunning(func(*Context) { c.hasLostStatement = true })
 	}
 }
 
 func (c *Context) hasSQLTx() bool {
-	switch c.Tx.(type) {
-	case LazyTx, *sql.Tx:
+	switch tx := c.Tx.(type) {
+	case LazyTx:
+		return tx.HasSQLTx()
+	case *sql.Tx:
 		return true
 	default:
 		return false
-	}
-}
-
-// delayClosingRows is called by Err after the deadline. It blocks the goroutine that database/sql
-// has started to close rows, until the handler returns.
-func (c *Context) delayClosingRows(caller uintptr) {
-	if c.keptRows.Load() == 0 || compat.SQLStepOf(caller) != compat.SQLClosesRows {
-		return
-	}
-
-	returned := make(chan struct{})
-	if c.ifRunning(func(*Context) { c.onReturn = append(c.onReturn, returned) }) {
-		<-returned
 	}
 }

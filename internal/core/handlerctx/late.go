@@ -80,6 +80,16 @@ func (c *Context) Leave() {
 	}
 }
 
+// HasReturned reports whether the handler has returned nil, although the commit may still be waiting
+// for its goroutines. c may be nil.
+func (c *Context) HasReturned() (hasReturned bool) {
+	if c != nil {
+		first := c.firstInBatch()
+		first.ifRunning(func(*Context) { hasReturned = first.late.hasReturned })
+	}
+	return hasReturned
+}
+
 // KeepOpen delays the commit for a transaction that was begun with ctx on the store's DB, until
 // release is called or [limits.OpenTxWait] is over. release may be called more than once.
 func KeepOpen(ctx context.Context) (release func()) {
@@ -180,9 +190,9 @@ func (c *Context) AwaitCommit(ctx context.Context) error {
 		return fmt.Errorf("%w and its attempt has failed", c.endedError())
 	case OutcomeUnknown:
 		return fmt.Errorf("%w and it's unknown whether its event has committed", c.endedError())
-	default:
-		return fmt.Errorf("idempotency: event %q: wait for the commit: %w", c.Key.EventID, ctx.Err())
+	case outcomePending:
 	}
+	return fmt.Errorf("idempotency: event %q: wait for the commit: %w", c.Key.EventID, ctx.Err())
 }
 
 func (c *Context) outcome() Outcome {

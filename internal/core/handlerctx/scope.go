@@ -46,7 +46,7 @@ func HasScope(ctx context.Context, scope Scope) bool {
 // commits. It doesn't check that the transaction is still open.
 func AwaitsCommit(ctx context.Context) bool {
 	if c, ok := ctx.Value(scopeKey{}).(*Context); ok {
-		return c.owns(ctx) && c.outcome() != OutcomeCommitted
+		return c.owns(ctx) && !c.firstInBatch().isAfterCommit.Load()
 	}
 	return HasScope(ctx, UserTx)
 }

@@ -203,7 +203,7 @@ func (d *dryRun) run(sample *message.Message, stored []*message.Message) ([]*mes
 			})
 			if err != nil {
 				failure.CompareAndSwap(nil, &err)
-				return nil, nil
+				return nil, nil //nolint:nilerr // The error is returned below.
 			}
 			return returned, nil
 		}

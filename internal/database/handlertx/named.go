@@ -49,6 +49,18 @@ func (e *EventTx) endPartLocked(p part, isRolledBack bool) {
 	}
 }
 
+// separateLateWritesLocked starts a new part if a goroutine's transaction first writes after the
+// handler has returned. Rolling those writes back must not drop the callbacks that the handler
+// happened to register while the transaction was open.
+func (e *EventTx) separateLateWritesLocked(stmt statement) {
+	s := stmt.source.Savepoint
+	isFirstWrite := s != nil && stmt.effects.Writes && e.savepoints.knownWrites == s.part.writesBefore
+	if isFirstWrite && e.handler.HasReturned() {
+		e.endPartLocked(s.part, false)
+		s.part = e.beginPartLocked(s.ctx)
+	}
+}
+
 // RowCount is the number of rows that a statement has affected or returned.
 type RowCount struct {
 	Text string

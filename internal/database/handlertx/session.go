@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -70,8 +71,8 @@ type Session struct {
 	// close the connection.
 	hasContextExpired bool
 
-	// costlyDeadline is the latest deadline that has cost the handler a statement or rows.
-	costlyDeadline time.Time
+	// costlyDeadlines has each deadline that has cost the handler a statement or rows.
+	costlyDeadlines []time.Time
 
 	// timeoutErr is the error of a statement that ran past its deadline, until a call succeeds.
 	// afterTimeoutErr is the latest error that seems to follow from it.
@@ -176,20 +177,18 @@ func (s *Session) noteAfterTimeoutLocked(err error) {
 }
 
 // noteLossLocked records that work with ctx has been lost, and reports whether ctx's deadline may be
-// the reason.
-func (s *Session) noteLossLocked(ctx context.Context) (hasExpired bool) {
-	deadline, hasExpired := expiredDeadline(ctx)
-	if hasExpired && deadline.After(s.costlyDeadline) {
-		s.costlyDeadline = deadline
-	}
-	return hasExpired
-}
-
-// expiredDeadline goes by the clock, because bun's driver puts the deadline on its socket, which may
+// the reason. It goes by the clock, because bun's driver puts the deadline on its socket, which may
 // time out just before ctx does.
-func expiredDeadline(ctx context.Context) (deadline time.Time, hasExpired bool) {
+func (s *Session) noteLossLocked(ctx context.Context) (hasExpired bool) {
 	deadline, ok := ctx.Deadline()
-	return deadline, ok && time.Until(deadline) <= 0
+	if !ok || time.Until(deadline) > 0 {
+		return false
+	}
+
+	if !slices.ContainsFunc(s.costlyDeadlines, deadline.Equal) {
+		s.costlyDeadlines = append(s.costlyDeadlines, deadline)
+	}
+	return true
 }
 
 // isOwnCancellationLocked reports whether a statement failed only because the handler canceled it.

@@ -111,10 +111,12 @@ func (s statement) changesRows(syntax Syntax) bool {
 }
 
 // countsRows reports whether the statement's row count covers all its writes. That's not so for a
-// procedure, or for a WITH that writes in several places.
+// procedure, or for a WITH that writes in several places or selects from what it has written.
 func (s statement) countsRows() bool {
 	if s.hasVerb("with") {
-		return s.countPhrase("into")+s.countPhrase("set")+s.countPhrase("delete") == 1
+		returning := slices.Index(s, "returning")
+		selectsResult := returning >= 0 && s[returning:].containsAny("select")
+		return !selectsResult && s.countPhrase("into")+s.countPhrase("set")+s.countPhrase("delete") == 1
 	}
 	return s.hasVerb("insert", "update", "delete", "merge", "replace")
 }
