@@ -22,7 +22,8 @@ var ErrTimedOut = fault.Incomplete(fmt.Errorf("the handler returned nil although
 // IsTimeout reports whether a deadline is the message's, rather than one that the handler gave to
 // part of its work. Call it after [Context.Complete]. c may be nil.
 func (c *Context) IsTimeout(deadline time.Time) bool {
-	if c == nil {
+	// The zero time stands for no deadline below.
+	if c == nil || deadline.IsZero() {
 		return false
 	}
 
