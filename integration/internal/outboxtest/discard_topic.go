@@ -404,7 +404,7 @@ func testReportsEachFailure(t *testing.T, s *topicService) {
 func testLimitsBytes(t *testing.T, s *topicService) {
 	s.publish(t, goneTopic, "a1", "a2", "a3")
 	require.NoError(t, s.begin(t, goneTopic, make([]byte, 600), "oversized").Commit())
-	inflate := strings.NewReplacer("length(", "8000 * length(", "pg_column_size(", "8000 * pg_column_size(")
+	inflate := strings.NewReplacer("length(", "9000 * length(", "pg_column_size(", "9000 * pg_column_size(")
 	batches := 0
 	s.pool.Rewrite(func(statement string) string {
 		batches += strings.Count(statement, "delete ")

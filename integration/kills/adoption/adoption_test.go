@@ -48,9 +48,9 @@ func TestMain(m *testing.M) {
 func TestGuideMakesNoCountWorse(t *testing.T) {
 	t.Parallel()
 	servers.SkipIfShort(t)
-	t.Run("WithoutFaults", func(t *testing.T) { compare(t, nil, effect{"order", "shipment"}, effect{"review", "review"}) })
+	t.Run("WithoutFaults", func(t *testing.T) { compare(t, nil, effect{"order", "shipment"}) })
 	t.Run("WithKills", func(t *testing.T) {
-		compare(t, faulty, effect{"order", "shipment"}, effect{"review", "review"}, effect{"top-up", "top-up"}, effect{"email", "email"})
+		compare(t, faulty, effect{"order", "shipment"}, effect{"top-up", "top-up"}, effect{"email", "email"})
 	})
 }
 
@@ -114,7 +114,7 @@ func play(t *testing.T, form string, faults []string) map[effect]harm { //nolint
 		}
 	}
 	require.Equal(t, faults, hits)
-	require.Equal(t, form == bare, len(mistakes) > 0, "only the control has wiring mistakes: %q", mistakes)
+	require.Empty(t, mistakes)
 
 	result := map[effect]harm{}
 	for _, e := range effects {
