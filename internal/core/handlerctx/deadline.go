@@ -22,7 +22,7 @@ var ErrTimedOut = fault.Incomplete(fmt.Errorf("the handler returned nil although
 // IsTimeout reports whether a deadline is the message's, rather than one that the handler gave to
 // part of its work. Call it after [Context.Complete]. c may be nil.
 func (c *Context) IsTimeout(deadline time.Time) bool {
-	// The zero time stands for no deadline below.
+	// A context without a deadline reports the zero time, which must not count as a match.
 	if c == nil || deadline.IsZero() {
 		return false
 	}
