@@ -21,10 +21,7 @@ import (
 
 // This file has the scenarios of handlers that return nil after a deadline.
 
-const (
-	insertLabel = "insert into effect values ('label')"
-	threeRows   = "select 1 union all select 2 union all select 3"
-)
+const threeRows = "select 1 union all select 2 union all select 3"
 
 // lateStep is what a handler does after it has written one label. On the first delivery, the Timeout
 // expires during mail, which takes no context and succeeds.
@@ -109,10 +106,10 @@ func (db database) lateSteps(t *testing.T, otherPool *sql.DB) (harmless, costly 
 		},
 		"transaction that begins too late": func(ctx context.Context, mail func()) {
 			mail()
-			_ = db.inTx(ctx, func(exec execFunc) error { return exec(ctx, insertLabel) })
+			_ = db.inTx(ctx, func(exec execFunc) error { return exec(ctx, dbtest.WriteLabel) })
 		},
 		"write in a detached transaction": func(ctx context.Context, mail func()) {
-			_ = db.inTx(context.WithoutCancel(ctx), func(exec execFunc) error { mail(); return exec(ctx, insertLabel) })
+			_ = db.inTx(context.WithoutCancel(ctx), func(exec execFunc) error { mail(); return exec(ctx, dbtest.WriteLabel) })
 		},
 	}
 	for name, use := range db.waysToUseAContext() {
@@ -158,7 +155,7 @@ func (db database) addPgxSteps(t *testing.T, harmless, costly map[string]lateSte
 			tx, err := idempotency.TxFromContext[pgx.Tx](ctx)
 			require.NoError(t, err)
 			mail()
-			_ = pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { return dbtest.ErrorOf(tx.Exec(ctx, insertLabel)) })
+			_ = pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { return dbtest.ErrorOf(tx.Exec(ctx, dbtest.WriteLabel)) })
 		},
 	})
 }
@@ -225,7 +222,7 @@ func (db database) addSQLSteps(t *testing.T, otherPool *sql.DB, harmless, costly
 			_ = tx.Commit()
 		},
 		"commit that comes too late": func(ctx context.Context, mail func()) {
-			_ = db.inTx(ctx, func(exec execFunc) error { defer mail(); return exec(ctx, insertLabel) })
+			_ = db.inTx(ctx, func(exec execFunc) error { defer mail(); return exec(ctx, dbtest.WriteLabel) })
 		},
 	})
 }

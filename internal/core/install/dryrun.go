@@ -100,7 +100,7 @@ func (d *dryRun) receive(msg *message.Message, record func()) {
 	s := &sample{owner: d}
 	msg.SetContext(context.WithValue(msg.Context(), sampleKey{}, s))
 	record()
-	s.event = deepCopy(msg)
+	s.event = produced.DeepCopies(msg)[0]
 }
 
 func isReceived(msg *message.Message) bool {
@@ -177,7 +177,7 @@ func (d *dryRun) run(sample *message.Message, stored []*message.Message) ([]*mes
 	ctx, cancel := context.WithTimeout(sample.Context(), limits.BackgroundTimeout)
 	defer cancel()
 
-	duplicate := deepCopy(sample)
+	duplicate := produced.DeepCopies(sample)[0]
 	duplicate.SetContext(ctx)
 	compat.ClearFailure(duplicate, message.HandlerNameFromCtx(ctx))
 	defer duplicate.Ack()
@@ -186,11 +186,7 @@ func (d *dryRun) run(sample *message.Message, stored []*message.Message) ([]*mes
 	var failure atomic.Pointer[error]
 	handler := func(*message.Message) ([]*message.Message, error) {
 		hasRun.Store(true)
-		copies := make([]*message.Message, len(stored))
-		for i, msg := range stored {
-			copies[i] = deepCopy(msg)
-		}
-		return copies, nil
+		return produced.DeepCopies(stored...), nil
 	}
 
 	for _, middleware := range slices.Backward(d.chain.Unknown) {
@@ -230,11 +226,4 @@ func essentialMetadata(msg *message.Message) message.Metadata {
 	metadata := compat.WithDelay(msg).Metadata
 	maps.DeleteFunc(metadata, func(key, _ string) bool { return diagnosticKey.MatchString(key) })
 	return metadata
-}
-
-// deepCopy returns a copy that middleware may modify in place.
-func deepCopy(msg *message.Message) *message.Message {
-	copied := msg.CopyWithContext()
-	copied.Payload = bytes.Clone(msg.Payload)
-	return copied
 }

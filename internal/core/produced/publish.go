@@ -41,7 +41,7 @@ func (t *Tracker) Publish(publisher message.Publisher, topic string, messages []
 	}()
 
 	err := t.sendWithRetries(handedOver.Source, func() error {
-		return publisher.Publish(topic, deepCopies(messages)...)
+		return publisher.Publish(topic, DeepCopies(messages...)...)
 	})
 	if err != nil {
 		return err
@@ -114,9 +114,9 @@ func (t *Tracker) sendWithRetries(from Source, send func() error) (err error) {
 	}
 }
 
-// deepCopies gives each try its own messages, because a publisher may modify them in place, for
-// example to encrypt them.
-func deepCopies(messages []*message.Message) []*message.Message {
+// DeepCopies returns copies that a publisher or middleware may modify in place, for example to encrypt
+// them.
+func DeepCopies(messages ...*message.Message) []*message.Message {
 	copies := make([]*message.Message, len(messages))
 	for i, msg := range messages {
 		copies[i] = msg.CopyWithContext()
