@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
 const (
@@ -82,7 +83,7 @@ func (m *Metrics) collectFailures(ch chan<- prometheus.Metric) {
 // removeHealedFailures forgets the failed events that now have a claim. It has to ask the store,
 // because the redelivery may have gone to another instance. A failure stays if its lookup fails.
 func (m *Metrics) removeHealedFailures(ctx context.Context) {
-	store, ok := unwrapStore[idempotency.Operator](m.store)
+	store, ok := stores.Find[idempotency.Operator](m.store)
 	if !ok {
 		return
 	}

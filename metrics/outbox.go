@@ -6,12 +6,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
 // readOutboxes returns the gauges for the store's outboxes. If only some outboxes can be read, it
 // returns their gauges along with the error.
 func (m *Metrics) readOutboxes(ctx context.Context) ([]prometheus.Metric, error) {
-	store, ok := unwrapStore[idempotency.OutboxLister](m.store)
+	store, ok := stores.Find[idempotency.OutboxLister](m.store)
 	if !ok {
 		return nil, nil
 	}
