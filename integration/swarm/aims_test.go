@@ -59,6 +59,7 @@ var aims = map[string]string{
 	"No returned message stays stored":                                 "handler=plain returns=on failing-middleware=on poison-queue= outer-retry= broker-drops=on next-handler= outbox=",
 	"A message leaves as the handler made it":                          "handler=plain returns=on encrypting-publisher=on bad-publisher=on",
 	"Each message takes effect once in the next handler":               "outbox=plain returns= several-messages=on next-handler=on",
+	"A message has an event ID and the ordering key of its event":      noFaults + "asks-middleware=on outbox=keyed shutdown-forwards= returns=on several-messages=on next-handler=on backlog= long-run= long-outage=",
 	"AfterCommit and the observer learn of a commit once":              "handler=plain after-commit=on bad-database=on lost-commits=on",
 	"With parking, no event becomes a dead letter":                     "parking=ordered poison-queue=on bad-events=on permanent-errors=on backlog=",
 	"A healthy event needs no person":                                  "handler=plain parking= poison-queue=on retries= outer-retry= errors=on panics=on sql-errors=on backlog=",

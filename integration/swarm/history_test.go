@@ -40,6 +40,7 @@ const (
 	lostWrite      kind = "handler swallows a failed write"
 	deadLetter     kind = "dead letter published"
 	refused        kind = "returned message not published"
+	unstamped      kind = "message lacks its ordering key or event ID"
 	garbled        kind = "message arrived changed"
 	ackLost        kind = "ack lost"
 	shown          kind = "flaw shows"

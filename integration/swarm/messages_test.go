@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
@@ -47,7 +48,10 @@ func (in *instance) message(ctx context.Context, e *event, row effect, role stri
 	msg := e.message(row.subject)
 	msg.UUID = row.run + role
 	maps.Copy(msg.Metadata, message.Metadata{"subject": row.subject, "run": row.run, "role": role})
-	if in.has(severalMessages) {
+	if in.has(asksMiddleware) {
+		msg.UUID = watermill.NewUUID()
+		delete(msg.Metadata, "key")
+	} else if in.has(severalMessages) {
 		msg.Metadata[idempotency.EventIDMetadata] = idempotency.OutgoingID(ctx, role)
 	}
 	msg.SetContext(ctx)
@@ -166,6 +170,9 @@ func (p publisher) arrive(way kind, sent *message.Message) {
 		p.noteIfEarly(msg)
 	}
 	p.add(e)
+	if p.has(asksMiddleware) && (keyOf(msg) != p.eventOf(e.subject).key || msg.Metadata[idempotency.EventIDMetadata] == "") {
+		p.note(p.name, unstamped, e.subject, e.role)
+	}
 	if string(msg.Payload) != e.subject || len(msg.Metadata["cipher"]) > 1 {
 		e.kind = garbled
 		p.add(e)
