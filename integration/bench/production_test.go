@@ -23,11 +23,11 @@ import (
 // a hand-written inbox and outbox? The handler inserts a row and publishes a message of 1 KiB, and
 // a turn lasts until all of its messages have been forwarded.
 //
-// Metrics, retention, pausing, parking and the outbox are all enabled, without outbox.WithKey. Eight
-// events are in flight, and there's no broker. MariaDB runs with multiStatements=true at Read
-// Committed, and needs more round trips without those settings. The manual quotes the median of nine
-// paired rounds, in which the difference in CPU time between the two PostgreSQL stores is within the
-// noise.
+// Metrics, retention, pausing, parking and the outbox are all enabled, and each event has its own
+// ordering key. Eight events are in flight, and there's no broker. MariaDB runs with
+// multiStatements=true at Read Committed, and needs more round trips without those settings. The
+// manual quotes the median of nine paired rounds, in which the difference in CPU time between the two
+// PostgreSQL stores is within the noise.
 func BenchmarkProduction(b *testing.B) {
 	const events = 1000
 
@@ -106,34 +106,34 @@ func startProduction(b *testing.B, db *backend, handlers int) *labelService {
 	s := newLabelService(db, "idempotency_outbox")
 	idem, err := idempotency.New(db.store,
 		idempotency.WithSubscriberPrefix(""),
-		idempotency.WithObservers(metrics.New(db.store, retention).Observe),
+		idempotency.WithOrderingKey("order_id"),
 		idempotency.WithRetention(retention),
+		idempotency.WithOutgoingIDs(),
 		idempotency.WithPause())
 	require.NoError(b, err)
-	publisher, err := outbox.OpenPublisher(b.Context(), db.pool, publishFunc(s.arrive))
+	metrics.For(idem)
+	publisher, err := outbox.Open(b.Context(), idem, publishFunc(s.arrive))
 	require.NoError(b, err)
 
 	handle := func(msg *message.Message) error {
 		if err := db.execJoined(msg.Context(), db.sql.insertLabel, msg.UUID); err != nil {
 			return err
 		}
-		return publisher.Publish("labels", labelCreated(msg, idempotency.OutgoingID(msg.Context(), "label-created")))
+		return publisher.Publish("labels", message.NewMessageWithContext(msg.Context(), watermill.NewUUID(), msg.Payload))
 	}
 
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 	require.NoError(b, err)
 	idem.Install(router)
 
-	byOrder := parking.WithKey(func(msg *message.Message) string { return msg.UUID })
-	router.AddConsumerHandler("shipping", "orders", parking.Wrap(s.events, byOrder), handle)
+	router.AddConsumerHandler("shipping", "orders", parking.Wrap(s.events), handle)
 	for i := range handlers - 1 {
 		name := fmt.Sprint("shipping-", i)
-		router.AddConsumerHandler(name, name, parking.Wrap(make(feed), byOrder), handle)
+		router.AddConsumerHandler(name, name, parking.Wrap(make(feed)), handle)
 	}
 
 	stopped := make(chan error, 1)
 	go func() { stopped <- router.Run(b.Context()) }()
-	publisher.Start(b.Context(), router)
 	await.Receive(b, router.Running())
 	b.Cleanup(func() { require.NoError(b, errors.Join(router.Close(), <-stopped, publisher.Shutdown())) })
 	return s
@@ -172,7 +172,9 @@ func (s *labelService) send(ctx context.Context, eventID string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	return s.events.send(ctx, eventID)
+	msg := message.NewMessageWithContext(ctx, eventID, payload)
+	msg.Metadata.Set("order_id", eventID)
+	return s.events.deliver(msg)
 }
 
 func (s *labelService) arrive(_ string, messages ...*message.Message) error {
