@@ -31,6 +31,9 @@ type Statements struct {
 	// anyOldChange and purgeChanges take a subscriber ID and an age in seconds.
 	anyOldChange string
 	purgeChanges string
+
+	// findFeeds takes the event_id of a topic's feed records.
+	findFeeds string
 }
 
 // The dialects differ only in how they handle times, and in whether a purge is limited to a batch.
@@ -105,6 +108,9 @@ func buildStatements(fill tables.Filler) Statements {
 		anyOldChange: fill(`select count(*) from (select id ` + fromOldChanges + " order by changed_at limit 1) oldest limit 1"),
 
 		purgeChanges: fill("delete {batchStart}" + fromOldChanges + "{batchLimit}"),
+
+		findFeeds: fill(`select changed_by, {time} from {schema}idempotency_change
+				where {ifSharded shard_key = '0' and }event_id = $1 order by id limit 10000`),
 	}
 }
 
