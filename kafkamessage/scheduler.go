@@ -198,6 +198,14 @@ func (s *scheduler) hasFinishedWithin(period time.Duration) bool {
 	return time.Since(s.lastFinishedAt) < period
 }
 
+// hasQueue reports whether an event with the ordering key is unfinished.
+func (s *scheduler) hasQueue(key string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	return s.queues[key] != nil
+}
+
 // isBusy reports whether any event is in progress.
 func (s *scheduler) isBusy() bool {
 	s.mu.Lock()

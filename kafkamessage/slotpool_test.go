@@ -3,12 +3,15 @@ package kafkamessage
 import (
 	"context"
 	"strconv"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/contract"
 )
 
 func TestSubscriptionsShareOneLimit(t *testing.T) {
@@ -115,4 +118,42 @@ func TestRemainingTopicsKeepTheirReservedSlots(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestSubscriptionEndsWhileAnotherRoutersEventHasItsSlot(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		pool := newSlotPool(4)
+		ctx, cancel := context.WithCancel(t.Context())
+		var subscriptions sync.WaitGroup
+		subscriptions.Go(func() { pool.holdReservation(ctx) })
+		subscriptions.Go(func() { pool.holdReservation(ctx) })
+		<-pool.freeReserved
+
+		cancel()
+		subscriptions.Wait()
+
+		pool.freeReserved <- struct{}{}
+		synctest.Wait()
+		require.Empty(t, pool.taken)
+		require.Empty(t, pool.reservations)
+	})
+}
+
+func TestAnotherBrokersBacklogIsNoStall(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		limit := &contract.Limit{Slots: make(chan struct{}, 1)}
+		pool := slotPoolOf(limit)
+		require.Same(t, pool, slotPoolOf(limit))
+		newPartitionSlots(pool, make(chan struct{}, 1)).acquire(t.Context())()
+
+		limit.Slots <- struct{}{}
+		time.Sleep(stallTimeout)
+		limit.Taken.Add(1)
+		require.False(t, pool.isStalled())
+
+		time.Sleep(stallTimeout)
+		require.True(t, pool.isStalled())
+	})
 }
