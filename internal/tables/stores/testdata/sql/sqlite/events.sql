@@ -61,6 +61,10 @@ select count(*) from (select id from main.idempotency_change where subscriber_id
 -- audit.Statements.purgeChanges
 delete from main.idempotency_change where (event_id, id) in (select event_id, id from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') limit 5000);
 
+-- audit.Statements.findFeeds
+select changed_by, changed_at from main.idempotency_change
+	where event_id = $1 order by id limit 10000;
+
 -- ledger.Statements.beginCall
 insert into main.idempotency_call as c (name, key, request, holder, held_until)
 	values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', $5 || ' seconds'))

@@ -82,6 +82,10 @@ select count(*) from (select id from `shop`.idempotency_change where subscriber_
 -- audit.Statements.purgeChanges
 delete from `shop`.idempotency_change where subscriber_id = $1 and changed_at < utc_timestamp(6) - interval $2 second limit 5000;
 
+-- audit.Statements.findFeeds
+select changed_by, concat(changed_at) from `shop`.idempotency_change
+	where shard_key = '0' and event_id = $1 order by id limit 10000;
+
 -- ledger.Statements.beginCall
 update `shop`.idempotency_call set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
 	where name = $1 and call_key = $2 and answer is null and request = $3 and begun_at > utc_timestamp(6) - interval $6 second
