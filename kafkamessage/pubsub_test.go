@@ -36,6 +36,7 @@ func (t *topic) pubSub(config kafkamessage.Config) (message.Publisher, message.S
 
 	publisher, subscriber, err := kafkamessage.NewPubSub(config)
 	require.NoError(t, err)
+	require.IsType(t, &kafka.Publisher{}, publisher, "the outbox must know that it keeps messages")
 	t.Cleanup(func() {
 		require.NoError(t, subscriber.Close())
 		require.NoError(t, publisher.Close())

@@ -128,6 +128,10 @@ func testRename(t *testing.T, d dbtest.Driver) {
 	renamed.handlers = append(renamed.handlers, "invoice")
 	renamed.options = []idempotency.Option{idempotency.WithSubscriberIDs(map[string]string{"create-label": "shipping.label"})}
 	b.requireStarts(renamed)
+
+	renamed.prefix = "delivery."
+	renamed.options = []idempotency.Option{idempotency.WithSubscriberIDs(map[string]string{"create-label": "delivery.label"})}
+	b.requireRefused(renamed, `the prefix "shipping."`)
 }
 
 func testChangedPrefix(t *testing.T, d dbtest.Driver) {

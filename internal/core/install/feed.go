@@ -21,8 +21,9 @@ const feedTimeout = 30 * time.Second
 
 // History is what a store remembers about the readers of a topic.
 type History interface {
-	// SubscriberIDs lists the subscriber IDs that have claims.
-	SubscriberIDs(ctx context.Context) ([]string, error)
+	// Readers lists the subscriber IDs that have claims, under the topics of their newest ones. The
+	// handlers that start together share the result, so don't modify it.
+	Readers(ctx context.Context) (map[string][]string, error)
 
 	// Feeds returns a topic's records, or none if the role can't read them.
 	Feeds(ctx context.Context, topic string) ([]FeedRecord, error)
@@ -54,7 +55,7 @@ type feedGuard struct {
 	history      History
 	routerIDs    map[string]bool
 
-	handler, id, topic string
+	prefix, handler, id, topic string
 
 	// admitted holds the names of the feeds that have passed, so that a resume doesn't check again.
 	admitted sync.Map
@@ -118,7 +119,7 @@ func (g *feedGuard) findObjection(ctx context.Context, feed contract.Feed) (stri
 	defer cancel()
 
 	// An instance saves its record before its first claim, so read them in the opposite order.
-	hasProcessed, err := g.hasProcessed(ctx, g.id)
+	topics, err := g.installation.installer.RecentTopics(ctx, g.id)
 	if err != nil {
 		return "", err
 	}
@@ -127,6 +128,7 @@ func (g *feedGuard) findObjection(ctx context.Context, feed contract.Feed) (stri
 		return "", err
 	}
 
+	hasProcessed := slices.Contains(topics, g.topic)
 	own := slices.IndexFunc(records, func(r FeedRecord) bool { return r.SubscriberID == g.id && r.Kind == feed.Kind })
 	switch {
 	case own >= 0 && hasProcessed:
@@ -166,51 +168,46 @@ func (g *feedGuard) checkLostFeed(feed contract.Feed, record FeedRecord) (string
 // checkNewHandler looks for signs that a handler without any history has run under another name.
 func (g *feedGuard) checkNewHandler(ctx context.Context, feed contract.Feed, records []FeedRecord) (string, error) {
 	// Without a prefix, the user has spelled out each subscriber ID, and a rename can't change it.
-	prefix := g.installation.installer.Runner.Events.SubscriberPrefix
-	if prefix == "" && g.id != g.handler {
+	if g.prefix == "" && g.id != g.handler {
 		return "", nil
 	}
 
-	ids, err := g.history.SubscriberIDs(ctx)
+	readers, err := g.history.Readers(ctx)
 	if err != nil {
 		return "", err
 	}
 
-	hasSibling := false
-	for _, id := range ids {
-		hasProcessed, err := g.hasProcessed(ctx, id)
-		switch {
-		case err != nil:
-			return "", err
-		case !hasProcessed:
-		case g.isInUse(id):
-			hasSibling = true
-		default:
-			if objection := g.checkPredecessor(id, prefix, ids, records); objection != "" {
-				return objection, nil
-			}
+	for _, id := range readers[g.topic] {
+		if objection := g.checkPredecessor(id, readers, records); objection != "" {
+			return objection, nil
 		}
 	}
 
 	// An old consumer group or queue may be a sibling's.
+	hasSibling := slices.ContainsFunc(readers[g.topic], g.isInUse)
 	if hasSibling || !g.installation.coversAll() {
 		return "", nil
 	}
-	return g.checkEarlierFeeds(feed, prefix), nil
+	return g.checkEarlierFeeds(feed), nil
 }
 
-// checkPredecessor decides whether a subscriber ID that has processed the topic, and isn't in use
-// here, used to be this handler's. Other services that share the database often read the topic too.
-func (g *feedGuard) checkPredecessor(id, prefix string, ids []string, records []FeedRecord) string {
-	// Without a record, the other ID's prefix has to be guessed.
-	otherPrefix, _ := strings.CutSuffix(id, g.handler)
-	isSameService := strings.HasPrefix(id, prefix)
-	if i := slices.IndexFunc(records, func(r FeedRecord) bool { return r.SubscriberID == id }); i >= 0 {
-		otherPrefix = records[i].Prefix
-		isSameService = isSameService && otherPrefix == prefix
+// checkPredecessor decides whether a subscriber ID that has processed the topic used to be this
+// handler's. Other services that share the database often read the topic too.
+func (g *feedGuard) checkPredecessor(id string, readers map[string][]string, records []FeedRecord) string {
+	if g.isInUse(id) {
+		return ""
 	}
 
-	if id == otherPrefix+g.handler && g.hasAllHandlersOf(otherPrefix, ids) {
+	// Without a record, the other ID's prefix has to be guessed.
+	name := strings.TrimPrefix(g.id, g.prefix)
+	otherPrefix := strings.TrimSuffix(id, name)
+	isSameService := strings.HasPrefix(id, g.prefix)
+	if i := slices.IndexFunc(records, func(r FeedRecord) bool { return r.SubscriberID == id && r.Prefix != "" }); i >= 0 {
+		otherPrefix = records[i].Prefix
+		isSameService = otherPrefix == g.prefix
+	}
+
+	if id == otherPrefix+name && g.hasAllHandlersOf(otherPrefix, readers) {
 		return fmt.Sprintf("%q has processed this topic, and this router has all the handlers with the prefix %q, "+
 			"so if you changed WithSubscriberPrefix, change it back", id, otherPrefix)
 	}
@@ -221,25 +218,23 @@ func (g *feedGuard) checkPredecessor(id, prefix string, ids []string, records []
 	return ""
 }
 
-// hasAllHandlersOf reports whether every one of ids that has the prefix is named after a handler of
-// this router. Another service would have handlers of its own.
-func (g *feedGuard) hasAllHandlersOf(prefix string, ids []string) bool {
-	return !slices.ContainsFunc(ids, func(id string) bool {
-		handler, hasPrefix := strings.CutPrefix(id, prefix)
+// hasAllHandlersOf reports whether every reader that has the prefix is named after a handler of this
+// router. Another service would have handlers of its own.
+func (g *feedGuard) hasAllHandlersOf(prefix string, readers map[string][]string) bool {
+	for _, id := range slices.Concat(slices.Collect(maps.Values(readers))...) {
+		name, hasPrefix := strings.CutPrefix(id, prefix)
 		isPause := strings.HasPrefix(id, pause.Prefix) || strings.HasPrefix(id, pause.RunningPrefix)
-		if !hasPrefix || isPause || g.isInUse(id) {
+		if hasPrefix && !isPause && !g.isInUse(id) && !g.routerIDs[g.prefix+name] {
 			return false
 		}
-
-		expected, ok := g.installation.expectedID(handler)
-		return !ok || !g.routerIDs[expected]
-	})
+	}
+	return true
 }
 
 // checkEarlierFeeds looks for the feed of a service that's adopting the middleware. Such a service
 // has no claims, so only a name like its own tells it from a new one.
-func (g *feedGuard) checkEarlierFeeds(feed contract.Feed, prefix string) string {
-	service := strings.TrimRight(prefix, ".-_:/")
+func (g *feedGuard) checkEarlierFeeds(feed contract.Feed) string {
+	service := strings.TrimRight(g.prefix, ".-_:/")
 	if service == "" {
 		return ""
 	}
@@ -259,11 +254,6 @@ func (g *feedGuard) checkEarlierFeeds(feed contract.Feed, prefix string) string 
 	return ""
 }
 
-func (g *feedGuard) hasProcessed(ctx context.Context, subscriberID string) (bool, error) {
-	topics, err := g.installation.installer.RecentTopics(ctx, subscriberID)
-	return slices.Contains(topics, g.topic), err
-}
-
 func (g *feedGuard) isInUse(subscriberID string) bool {
 	return g.routerIDs[subscriberID] || g.installation.installer.IsRunning(subscriberID)
 }
@@ -274,10 +264,9 @@ func (g *feedGuard) save(ctx context.Context, feed contract.Feed, isNew bool) {
 	ctx, cancel := context.WithTimeout(ctx, feedTimeout)
 	defer cancel()
 
-	installer := g.installation.installer
-	record := FeedRecord{SubscriberID: g.id, Kind: feed.Kind, Prefix: installer.Runner.Events.SubscriberPrefix, WasNew: isNew}
+	record := FeedRecord{SubscriberID: g.id, Kind: feed.Kind, Prefix: g.prefix, WasNew: isNew}
 	if err := g.history.SaveFeed(ctx, g.topic, record); err != nil {
-		installer.Logger.Debug("idempotency: can't record the handler's consumer group or queue",
+		g.installation.installer.Logger.Debug("idempotency: can't record the handler's consumer group or queue",
 			watermill.LogFields{"subscriber": g.id, "topic": g.topic, "err": err.Error()})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/watermill-idempotency/idempotency/internal/background"
 	"github.com/watermill-idempotency/idempotency/internal/core/install"
 )
 
@@ -20,21 +21,29 @@ type History struct {
 	Source Source
 }
 
-// SubscriberIDs implements [install.History].
-func (h History) SubscriberIDs(ctx context.Context) ([]string, error) {
-	ids, err := Gather(ctx, h.Source, allDatabases, func(ctx context.Context, db Database) ([]string, error) {
-		var ids []string
-		for id := ""; ; ids = append(ids, id) {
-			var err error
-			id, err = db.Claims.NextSubscriber(ctx, id)
-			if id == "" || err != nil {
-				return ids, err
+// readersKey is a key for [background.Once].
+type readersKey struct{ source Source }
+
+// Readers implements [install.History].
+func (h History) Readers(ctx context.Context) (map[string][]string, error) {
+	return background.Once(ctx, readersKey{h.Source}, func() (map[string][]string, error) {
+		list := func(ctx context.Context, db Database) ([]map[string][]string, error) {
+			byTopic, err := db.unusedIDsByTopic(ctx, func(string) bool { return false })
+			return []map[string][]string{byTopic}, err
+		}
+		databases, err := Gather(ctx, h.Source, allDatabases, list)
+
+		// Several claims or shards may report the same IDs.
+		readers := make(map[string][]string)
+		for _, byTopic := range databases {
+			for topic, ids := range byTopic {
+				all := slices.Concat(readers[topic], ids)
+				slices.Sort(all)
+				readers[topic] = slices.Compact(all)
 			}
 		}
+		return readers, err
 	})
-
-	slices.Sort(ids)
-	return slices.Compact(ids), err
 }
 
 // Feeds implements [install.History]. The oldest records come first, since a shard that was added
