@@ -45,7 +45,7 @@ func (c *consumer) interruptionCause() error {
 		"check whether the queue was deleted or the consumer timeout expired; " +
 		"if it was a timeout, raise it with a consumer-timeout policy, or in Consume.Arguments " +
 		"if the queue has x-consumer-timeout, since timeouts can let a standby consumer process messages out of order " +
-		"(see docs/guides/rabbitmq.md#consumer-timeout)")
+		"(see docs/guides/rabbitmq-existing.md#consumer-timeout)")
 }
 
 // shouldRequeueByNack reports whether nacking the messages is better than just closing the channel.

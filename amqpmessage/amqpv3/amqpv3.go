@@ -13,6 +13,19 @@ import (
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
 )
 
+// Config configures [NewPubSub]. Its Marshaler can be any marshaler for watermill-amqp v3.
+type Config = amqpmessage.Config
+
+// NewPubSub is like [amqpmessage.NewPubSub], and uses the same exchanges and queues. It also marks
+// redelivered messages for [amqp.IsMessageRedelivered], as [ParallelByKey] does.
+func NewPubSub(config Config) (message.Publisher, message.Subscriber, error) {
+	if config.Marshaler == nil {
+		config.Marshaler = amqpmessage.Marshaler{}
+	}
+	config.Marshaler = marshaler{Marshaler: config.Marshaler}
+	return amqpmessage.NewPubSub(config)
+}
+
 // NewPublisher is like [amqpmessage.NewPublisher], but takes a watermill-amqp v3 config.
 func NewPublisher(config amqp.Config) (message.Publisher, error) {
 	return amqpmessage.NewPublisher(convert(config))
