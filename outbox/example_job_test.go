@@ -17,7 +17,8 @@ import (
 )
 
 // A one-off job may store more messages than Shutdown can send in five seconds. Unless a
-// long-running service forwards the same outbox, have the job wait for the outbox to empty.
+// long-running service forwards the same outbox, have the job wait for the outbox to empty. To share
+// a service's outbox, the job also needs outbox.WithOwner.
 //
 // Backlog doesn't count delayed messages. If the job publishes any, they only go out on time if a
 // long-running service forwards the same outbox with WithDelays.

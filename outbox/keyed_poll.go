@@ -31,10 +31,6 @@ type pollResult struct {
 // poll does the database work for one iteration of the main loop. While the table stays empty,
 // that's just a peek.
 func (f *keyedForwarder) poll(ctx context.Context, isPass bool) (pollResult, error) {
-	if err := f.outbox.claim(ctx); err != nil {
-		return pollResult{}, err
-	}
-
 	plan := pollPlan{needsFirstOffset: true}
 
 	wasIdle := f.tableState == tableEmpty && len(f.published) == 0
@@ -52,6 +48,10 @@ func (f *keyedForwarder) poll(ctx context.Context, isPass bool) (pollResult, err
 
 		// If the peek found messages, the transaction doesn't have to check again.
 		plan.needsFirstOffset = f.tableState == tableUnknown
+	}
+
+	if err := f.outbox.claim(ctx); err != nil {
+		return pollResult{}, err
 	}
 
 	// Decide on the scan first. Promoted retries count as ready queues, and could make it look

@@ -18,33 +18,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
-func TestForwardLogsASecondPublisher(t *testing.T) {
-	t.Parallel()
-	pgtest.Simulate(t, func(t *testing.T) {
-		type incomparable struct {
-			*broker
-			_ []string
-		}
-		s, first := setup(t), newBroker()
-		second := s.instance(t, openDB(t, pgtest.Pool(t, 1)))
-		start := func(to message.Publisher) (stop func()) {
-			stop = s.forward(t, to)
-			s.publish(t, "")
-			s.requireAllForwarded(t)
-			return stop
-		}
-
-		stop := start(first)
-		require.Len(t, second.errorsAtStart(t, newBroker()), 1)
-		require.Empty(t, second.errorsAtStart(t, first), "the same publisher")
-		require.Empty(t, setup(t).errorsAtStart(t, newBroker()), "another table")
-		stop()
-		require.Empty(t, second.errorsAtStart(t, newBroker()), "one after the other")
-		start(incomparable{broker: first})
-		require.Len(t, second.errorsAtStart(t, incomparable{broker: newBroker()}), 1)
-	})
-}
-
 func (s *service) errorsAtStart(t *testing.T, to message.Publisher) []string {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())

@@ -2,8 +2,6 @@ package install
 
 import (
 	"context"
-	"slices"
-	"sync"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
@@ -55,9 +53,7 @@ func (g *goChannelGuard) Publish(topic string, messages ...*message.Message) err
 	case <-g.closing:
 	}
 
-	// Each channel closes when one of the topic's handlers stops. Get them before publishing,
-	// because a stopped handler is removed from the list.
-	readers := g.installation.readers.snapshot(topic)
+	readers := g.installation.installer.Service.Readers.Snapshot(topic)
 
 	// Publish even during a shutdown, since a subscriber outside the router may still be listening.
 	if err := g.Publisher.Publish(topic, messages...); err != nil {
@@ -67,45 +63,12 @@ func (g *goChannelGuard) Publish(topic string, messages ...*message.Message) err
 	// Check afterwards, because a shutdown also ends a Publish that is waiting for an ack. The
 	// router stops its handlers one by one, so a reader may be gone before this handler notices.
 	isShuttingDown := wait.IsClosed(g.closing) || g.installation.isRouterClosing.Load()
-	if isShuttingDown || slices.ContainsFunc(readers, wait.IsClosed) {
+	if isShuttingDown || readers.HasStopped() {
 		return produced.ErrMaybeDropped
 	}
 	return nil
 }
 
-// topicReaders tracks a router's subscriptions by the Done channels of their contexts.
-type topicReaders struct {
-	mu      sync.Mutex // guards byTopic
-	byTopic map[string][]<-chan struct{}
-}
+type topicReaders struct{}
 
-// add tracks a subscription until ctx is canceled.
-func (r *topicReaders) add(ctx context.Context, topic string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	if r.byTopic == nil {
-		r.byTopic = make(map[string][]<-chan struct{})
-	}
-	r.byTopic[topic] = append(r.byTopic[topic], ctx.Done())
-
-	context.AfterFunc(ctx, func() { r.removeStopped(topic) })
-}
-
-func (r *topicReaders) removeStopped(topic string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	r.byTopic[topic] = slices.DeleteFunc(r.byTopic[topic], wait.IsClosed)
-	if len(r.byTopic[topic]) == 0 {
-		delete(r.byTopic, topic)
-	}
-}
-
-// snapshot returns the Done channels of a topic's subscriptions.
-func (r *topicReaders) snapshot(topic string) []<-chan struct{} {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	return slices.Clone(r.byTopic[topic])
-}
+func (topicReaders) add(context.Context, string) {}

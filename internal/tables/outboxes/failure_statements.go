@@ -17,10 +17,11 @@ type failureStatements struct {
 	// stamp returns the stamp of the message with number $1 in the outbox {table}.
 	stamp string
 
-	// owner returns the names of the outbox's owner, and insertOwner also takes them. For both, $1 is
-	// the event_id of the owner's row.
+	// owner returns the names of the outbox's owner, and insertOwner and deleteOwner also take them. $1
+	// is the event_id of the owner's row.
 	owner       string
 	insertOwner string
+	deleteOwner string
 }
 
 func newFailureStatements(d tables.Dialect, isSharded bool) failureStatements {
@@ -50,6 +51,9 @@ func newFailureStatements(d tables.Dialect, isSharded bool) failureStatements {
 		stamp: placeholders.Expand(`{select}{stamp} from {table} where {number} = $1 limit 1`),
 
 		owner: placeholders.Expand(`{select}changed_by from {table} where {ifSharded shard_key = '0' and }event_id = $1 and id = 'owner' limit 1`),
+
+		deleteOwner: placeholders.Expand(`delete from {table}
+			where {ifSharded shard_key = '0' and }event_id = $1 and id = 'owner' and changed_by = $2`),
 
 		insertOwner: placeholders.Expand(`insert into {table} ({ifSharded shard_key, }event_id, id, changed_by, position, subscriber_id, action, changed_at)
 			values ({ifSharded '0', }$1, 'owner', $2, '', '` + ownerAction + `', '` + ownerAction + `', ` + now + `)`),

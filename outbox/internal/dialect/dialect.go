@@ -8,12 +8,15 @@ package dialect
 import (
 	"context"
 	"database/sql"
+	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/logs"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
@@ -178,6 +181,41 @@ func Migrate(ctx context.Context, db *sql.DB, cfg Config) error {
 
 	migrateDialect := tables.Choose(kind, migratePostgreSQL, migrateMySQL, migrateSQLite)
 	return migrateDialect(ctx, db, cfg)
+}
+
+// FindDefaultSchema returns the schema in which an outbox without WithSchema would find its table, or ""
+// if it would find none. SQLite has no schemas, so the result is always "" there.
+func FindDefaultSchema(ctx context.Context, db *sql.DB, cfg Config) (string, error) {
+	kind, err := detectDatabase(ctx, db)
+	if err != nil {
+		return "", err
+	}
+
+	query := tables.Choose(kind,
+		"select nspname::text from pg_class c join pg_namespace n on n.oid = relnamespace where c.oid = to_regclass($1)",
+		"select table_schema from information_schema.tables where table_schema = database() and table_name = ?",
+		"select '' where ? is null")
+
+	var schema string
+	err = db.QueryRowContext(ctx, query, cfg.MigrationSet.Table).Scan(&schema)
+	if errors.Is(err, sql.ErrNoRows) {
+		return "", nil
+	}
+	return schema, err
+}
+
+// wrongTxError returns the error for a transaction that isn't one of the wanted types.
+func wrongTxError(wanted string, tx any) error {
+	err := fmt.Errorf("%w; the outbox needs %s, got %T", idempotency.ErrNoTx, wanted, tx)
+
+	switch fmt.Sprintf("%T", tx) {
+	case "*gorm.DB":
+		return fmt.Errorf("%w; inside GORM's Transaction, pass tx.Statement.ConnPool to outbox.InTx", err)
+	case "*gorm.PreparedStmtTX":
+		return fmt.Errorf("%w; with GORM's PrepareStmt, pass tx.Statement.ConnPool.(*gorm.PreparedStmtTX).Tx to outbox.InTx", err)
+	default:
+		return err
+	}
 }
 
 // detectDatabase finds out which kind of database db is connected to.

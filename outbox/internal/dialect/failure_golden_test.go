@@ -34,6 +34,7 @@ func TestGoldenFailure(t *testing.T) {
 		f.Add("Update")(err)
 		require.True(t, isSaved)
 		f.Add("Owner")(writer.Owner(t.Context(), unboundSession{server.DB}, []string{"shipping."}))
+		f.Add("ReplaceOwner")(writer.ReplaceOwner(t.Context(), unboundSession{server.DB}, []string{""}, []string{"", "ship"}))
 		f.Check(t, "failure_"+name)
 	}
 }

@@ -93,8 +93,7 @@ func (p postgreSQL) runInsert(ctx context.Context, tx any, query string, args []
 	case *sql.Tx:
 		err = tx.QueryRowContext(ctx, query, args...).Scan(&loc.Server, &loc.Database)
 	default:
-		return Location{}, fmt.Errorf("%w; the outbox needs a pgx.Tx or a *sql.Tx on PostgreSQL, got %T",
-			idempotency.ErrNoTx, tx)
+		return Location{}, wrongTxError("a pgx.Tx or a *sql.Tx on PostgreSQL", tx)
 	}
 
 	if errors.Is(err, sql.ErrNoRows) || errors.Is(err, pgx.ErrNoRows) {
