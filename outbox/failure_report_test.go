@@ -78,7 +78,7 @@ func TestManyFailingKeysShareOneSavedFailure(t *testing.T) {
 func TestLockedAuditLogDoesNotBlockForwarding(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
-	s.openPublisher(t, newBroker()).Start(t.Context(), message.NewDefaultRouter(nil)) // This records the owner.
+	s.forward(t, newBroker())() // This records the owner.
 	to, repair := newBrokenBroker()
 	publisher := s.instance(t, openDB(t, pgtest.Pool(t, 1))).newPublisher(t, to)
 	uuids := s.publish(t, "1")

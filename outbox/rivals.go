@@ -39,6 +39,20 @@ func (s *start) services() []*service.Service {
 	return service.On(s.router)
 }
 
+// names returns the name given to WithOwner, or else those of the middlewares that are known by now.
+func (s *start) names() []string {
+	owner := &s.publisher.outbox.owner
+	if owner.declared != nil {
+		return *owner.declared
+	}
+
+	names := namesOf(s.services())
+	if known := owner.ofMiddlewares.Load(); known != nil {
+		return union(names, *known)
+	}
+	return names
+}
+
 // register identifies the Publisher by its middlewares, and refuses it if this process forwards its
 // table to another publisher. Call it again whenever more is known about the middlewares.
 func (s *start) register() {
@@ -122,7 +136,7 @@ func (s *start) isTwinOf(other *start) bool {
 	ours, theirs := s.services(), other.services()
 	if len(ours) > 0 && len(theirs) > 0 {
 		isShared := slices.ContainsFunc(ours, func(svc *service.Service) bool { return slices.Contains(theirs, svc) })
-		return !isShared && isSameService(namesOf(ours), namesOf(theirs))
+		return !isShared && isSameService(s.names(), other.names())
 	}
 	hasOwnRouter := s.router != nil || len(ours) > 0
 	otherHasOwnRouter := other.router != nil || len(theirs) > 0
@@ -130,8 +144,8 @@ func (s *start) isTwinOf(other *start) bool {
 }
 
 func (s *start) rivalError(other *start) error {
-	ours, theirs := namesOf(s.services()), namesOf(other.services())
-	if len(ours) > 0 && len(theirs) > 0 && !isSameService(theirs, ours) && s.publisher.outbox.owner.declared == nil {
+	ours, theirs := s.names(), other.names()
+	if len(ours) > 0 && len(theirs) > 0 && !isSameService(theirs, ours) {
 		return s.publisher.outbox.otherOwnerError(theirs, ours)
 	}
 

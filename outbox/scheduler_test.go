@@ -274,8 +274,8 @@ func TestWaitingMessagesCostAboutOneStatementPerSecond(t *testing.T) {
 		publisher := s.openPublisher(t, newBroker(), outbox.WithDelays())
 		require.NoError(t, publisher.Publish("labels", reminder(t.Context(), time.Hour)))
 		var with, without tracer
-		s.traced(t, &with, outbox.WithDelays()).forward(t, newBroker())
-		s.traced(t, &without).forward(t, newBroker())
+		s.traced(t, &with, outbox.WithDelays(), sameService).forward(t, newBroker())
+		s.traced(t, &without, sameService).forward(t, newBroker())
 		pass(0)
 		with.statements.Store(0)
 		without.statements.Store(0)
@@ -309,7 +309,6 @@ func TestShutdownLeavesDueMessagesThatCannotGoOut(t *testing.T) {
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, broker := setup(t), newBroker()
 		lossy := s.startJob(t, gochannel.NewGoChannel(gochannel.Config{}, nil), outbox.WithDelays())
-		safe := s.startJob(t, broker, outbox.WithDelays())
 		s.storeBurst(t, 2)
 		s.exec(t, `alter table {table} add check (payload <> 'bad');
 			update {table}_delayed set due_at = '2000-01-02';
@@ -318,6 +317,7 @@ func TestShutdownLeavesDueMessagesThatCannotGoOut(t *testing.T) {
 		lossy.end(t)
 		require.Equal(t, 2, s.delayed(t))
 
+		safe := s.startJob(t, broker, outbox.WithDelays())
 		safe.end(t)
 		require.Len(t, broker.messages, 1)
 		require.Len(t, safe.log.With("ERROR", "rejected 1 of"), 1)

@@ -355,9 +355,9 @@ func TestShutdownWaitsForTheHolderOfTheLease(t *testing.T) {
 	inBothOrders(t, func(t *testing.T, order outbox.Option) {
 		s, ours, theirs := setup(t), newBroker(), newBroker()
 		theirs.refuse = func(*message.Message) error { <-time.After(450 * time.Millisecond); return nil }
-		job := s.startJob(t, ours, order)
+		job := s.startJob(t, ours, order, sameService)
 		s.storeQuietly(t, "", "")
-		s.traced(t, &tracer{}, order).forward(t, theirs)
+		s.traced(t, &tracer{}, order, sameService).forward(t, theirs)
 		pass(0)
 
 		job.end(t)

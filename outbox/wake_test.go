@@ -158,10 +158,7 @@ func (subscription) Close() error { return nil }
 // run runs a router, and waits for its end when the test ends.
 func run(t *testing.T, router *message.Router) {
 	t.Helper()
-	stopped := make(chan error, 1)
-	go func() { stopped <- router.Run(t.Context()) }()
-	t.Cleanup(func() { require.NoError(t, await.Receive(t, stopped)) })
-	<-router.Running()
+	require.NoError(t, startError(t, router))
 }
 
 // With several forwarders in one process, only one can get the lease.

@@ -24,3 +24,7 @@ delete from `shop`.idempotency_change where event_id = $1 and action = 'outbox-f
 -- Owner
 insert into `shop`.idempotency_change (event_id, id, changed_by, position, subscriber_id, action, changed_at)
 	values ($1, 'owner', $2, '', 'idempotency: outbox owner', 'idempotency: outbox owner', utc_timestamp(6));
+
+-- ReplaceOwner
+delete from `shop`.idempotency_change
+	where event_id = $1 and id = 'owner' and changed_by = $2;

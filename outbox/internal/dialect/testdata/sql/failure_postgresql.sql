@@ -28,3 +28,7 @@ select changed_by from shop.idempotency_change where event_id = $1 and id = 'own
 -- Owner
 insert into shop.idempotency_change (event_id, id, changed_by, position, subscriber_id, action, changed_at)
 	values ($1, 'owner', $2, '', 'idempotency: outbox owner', 'idempotency: outbox owner', clock_timestamp());
+
+-- ReplaceOwner
+delete from shop.idempotency_change
+	where event_id = $1 and id = 'owner' and changed_by = $2;

@@ -20,3 +20,7 @@ select changed_by from main.idempotency_change where event_id = $1 and id = 'own
 -- Owner
 insert into main.idempotency_change (event_id, id, changed_by, position, subscriber_id, action, changed_at)
 	values ($1, 'owner', $2, '', 'idempotency: outbox owner', 'idempotency: outbox owner', strftime('%Y-%m-%dT%H:%M:%fZ', 'now'));
+
+-- ReplaceOwner
+delete from main.idempotency_change
+	where event_id = $1 and id = 'owner' and changed_by = $2;

@@ -20,3 +20,7 @@ delete from `shop`.idempotency_change where shard_key = '0' and event_id = $1 an
 -- Owner
 insert into `shop`.idempotency_change (shard_key, event_id, id, changed_by, position, subscriber_id, action, changed_at)
 	values ('0', $1, 'owner', $2, '', 'idempotency: outbox owner', 'idempotency: outbox owner', utc_timestamp(6));
+
+-- ReplaceOwner
+delete from `shop`.idempotency_change
+	where shard_key = '0' and event_id = $1 and id = 'owner' and changed_by = $2;
