@@ -13,8 +13,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/service"
 )
 
-// A topic that has no subscriber may be about to get one, or may never. Its first message waits for a
-// while, and is then left to the GoChannel so that it can't block the others for good.
+// A topic that has no subscriber may be about to get one, or may never. Its first message waits for
+// a while, and is then left to the GoChannel so that it can't block the others for good.
 const (
 	// shortPatience applies while the routers run, if the outbox was empty when they started.
 	shortPatience = retryInterval
@@ -59,7 +59,8 @@ func (g *goChannelGuard) guard(topic string, publish func() error) error {
 		readers[i] = svc.Readers.Snapshot(topic)
 	}
 
-	if slices.ContainsFunc(readers, service.Snapshot.IsAbandoned) || slices.ContainsFunc(readers, service.Snapshot.HasStopped) {
+	isAbandoned := slices.ContainsFunc(readers, service.Snapshot.IsAbandoned)
+	if isAbandoned || slices.ContainsFunc(readers, service.Snapshot.HasStopped) {
 		return errNoReader
 	}
 	if g.opened != nil && g.awaitsReader(topic, readers[0]) {
@@ -77,7 +78,8 @@ func (g *goChannelGuard) guard(topic string, publish func() error) error {
 	return nil
 }
 
-// awaitsReader reports whether a topic's messages should wait for a handler that has yet to subscribe.
+// awaitsReader reports whether a topic's messages should wait for a handler that has yet to
+// subscribe.
 func (g *goChannelGuard) awaitsReader(topic string, readers service.Snapshot) bool {
 	isRead := readers.WasRead || compat.GoChannelKeeps(g.broker, topic)
 	switch {

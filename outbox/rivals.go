@@ -39,7 +39,8 @@ func (s *start) services() []*service.Service {
 	return service.On(s.router)
 }
 
-// names returns the name given to WithOwner, or else those of the middlewares that are known by now.
+// names returns the name given to WithOwner, or else those of the middlewares that are known by
+// now.
 func (s *start) names() []string {
 	owner := &s.publisher.outbox.owner
 	if owner.declared != nil {
@@ -123,7 +124,8 @@ func (s *start) sharesTable(other *start) bool {
 func (s *start) isTwinOf(other *start) bool {
 	a, b := s.publisher, other.publisher
 
-	// WithOwner is also how a process without a middleware names itself, and that may have two brokers.
+	// WithOwner is also how a process without a middleware names itself, and that may have two
+	// brokers.
 	if ownerA, ownerB := a.outbox.owner.declared, b.outbox.owner.declared; ownerA != nil && ownerB != nil {
 		return slices.Equal(*ownerA, *ownerB) && compat.AdapterOf(a.broker) == compat.AdapterOf(b.broker)
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/IBM/sarama"
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
 	amqp3 "github.com/ThreeDotsLabs/watermill-amqp/v3/pkg/amqp"
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
@@ -37,10 +38,10 @@ func TestOutboxRefusesPublishersThatDoNotWait(t *testing.T) {
 		others map[string]message.Publisher
 	}
 	watermillAMQP := func(changes ...func(*amqp.Config)) message.Publisher {
-		return killtest.Must(amqp.NewPublisher(queueConfig(t, changes...), nil))
+		return killtest.Must(amqp.NewPublisher(queueConfig(t, changes...), watermill.NopLogger{}))
 	}
 	transformed := killtest.Must(message.MessageTransformPublisherDecorator(func(*message.Message) {})(watermillAMQP()))
-	version3 := killtest.Must(amqp3.NewPublisher(amqp3.NewDurableQueueConfig(servers.Address(t, servers.RabbitMQ)), nil))
+	version3 := killtest.Must(amqp3.NewPublisher(amqp3.NewDurableQueueConfig(servers.Address(t, servers.RabbitMQ)), watermill.NopLogger{}))
 
 	s := newService(t)
 	db := stdlib.OpenDBFromPool(s.pool)

@@ -11,8 +11,8 @@ func (s *Service) HasEmptyPrefix() bool {
 	return slices.Contains(s.Names, "")
 }
 
-// Handlers returns the subscriber IDs of the routers that have started so far, if the service has an
-// empty prefix.
+// Handlers returns the subscriber IDs of the routers that have started so far, if the service has
+// an empty prefix.
 func (s *Service) Handlers() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()

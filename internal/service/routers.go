@@ -14,8 +14,8 @@ import (
 type Check func() error
 
 // routers leads from a router to the middlewares that are installed on it, since Watermill has no
-// place to attach them. The pointers are weak so that a router can be garbage collected. Its plugins
-// keep its services alive.
+// place to attach them. The pointers are weak so that a router can be garbage collected. Its
+// plugins keep its services alive.
 var routers = struct {
 	sync.Mutex
 

@@ -55,7 +55,7 @@ func newOutboxInstance(t *testing.T, config *pgx.ConnConfig, opts ...outbox.Opti
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 
 	broker := &outboxtest.Broker{Messages: make(chan *message.Message, 50_000)}
-	box, err := outbox.OpenPublisher(t.Context(), db, broker, opts...)
+	box, err := outbox.OpenPublisher(t.Context(), db, broker, append(opts, outboxtest.SameService)...)
 	require.NoError(t, err)
 	return outboxInstance{db: db, box: box, broker: broker}
 }

@@ -13,8 +13,8 @@ import (
 // This file reads the private fields of Watermill's publishers for the outbox. If a field has been
 // renamed, the publisher is accepted, and a GoChannel counts as having no subscriber.
 
-// unconfirmedSettings lists the settings with which a publisher reports success before its broker has
-// the message.
+// unconfirmedSettings lists the settings with which a publisher reports success before its broker
+// has the message.
 var unconfirmedSettings = []struct {
 	adapter string
 	isSet   func(publisher config) bool
@@ -23,7 +23,8 @@ var unconfirmedSettings = []struct {
 	{
 		adapter: "amqp",
 		isSet: func(c config) bool {
-			return fieldEquals(c, "config.Publish.ConfirmDelivery", false) && fieldEquals(c, "config.Publish.Transactional", false)
+			return fieldEquals(c, "config.Publish.ConfirmDelivery", false) &&
+				fieldEquals(c, "config.Publish.Transactional", false)
 		},
 		advice: "replace amqp.NewPublisher with amqpmessage.NewPublisher (or amqpv3.NewPublisher for watermill-amqp v3), " +
 			"which takes the same config",
@@ -71,8 +72,8 @@ func unconfirmedAdvice(pub reflect.Value) string {
 	return ""
 }
 
-// AdapterOf returns the package of the first publisher inside pub's wrappers, or "" if that can't be
-// seen.
+// AdapterOf returns the package of the first publisher inside pub's wrappers, or "" if that can't
+// be seen.
 func AdapterOf(pub message.Publisher) string {
 	inner := innermost(reflect.ValueOf(pub), 0)[0]
 	if !inner.IsValid() {
@@ -109,8 +110,8 @@ func innermost(v reflect.Value, depth int) []reflect.Value {
 	return found
 }
 
-// GoChannelKeeps reports whether pub is or wraps a GoChannel that has a subscriber for topic, or that
-// keeps messages for later subscribers. It returns false if it can't tell right now.
+// GoChannelKeeps reports whether pub is or wraps a GoChannel that has a subscriber for topic, or
+// that keeps messages for later subscribers. It returns false if it can't tell right now.
 func GoChannelKeeps(pub message.Publisher, topic string) bool {
 	var keeps bool
 	reaches(pub, func(v reflect.Value) bool {

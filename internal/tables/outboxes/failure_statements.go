@@ -17,8 +17,8 @@ type failureStatements struct {
 	// stamp returns the stamp of the message with number $1 in the outbox {table}.
 	stamp string
 
-	// owner returns the names of the outbox's owner, and insertOwner and deleteOwner also take them. $1
-	// is the event_id of the owner's row.
+	// owner returns the names of the outbox's owner, and insertOwner and deleteOwner also take
+	// them. $1 is the event_id of the owner's row.
 	owner       string
 	insertOwner string
 	deleteOwner string

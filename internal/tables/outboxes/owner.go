@@ -18,8 +18,8 @@ import (
 //	action         ownerAction
 //	changed_by     the service's names, as a JSON array
 //
-// The names of a service with an empty prefix are "", followed by its handlers' subscriber IDs. Each of
-// those starts with HandlerMark.
+// The names of a service with an empty prefix are "", followed by its handlers' subscriber IDs.
+// Each of those starts with HandlerMark.
 const (
 	ownerKeyPrefix = "idempotency: owner of "
 	ownerAction    = "idempotency: outbox owner"
@@ -43,7 +43,8 @@ func (w FailureWriter) Owner(ctx context.Context, s Session, candidate []string)
 }
 
 // ReplaceOwner changes the names of the outbox's owner. The transaction fails if they're no longer
-// previous. It deletes and inserts, because a service's role needs no UPDATE privilege on the audit log.
+// previous. It deletes and inserts, because a service's role needs no UPDATE privilege on the audit
+// log.
 func (w FailureWriter) ReplaceOwner(ctx context.Context, s Session, previous, names []string) error {
 	log, err := w.findLog(ctx, s)
 	if err != nil {

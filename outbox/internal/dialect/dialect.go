@@ -183,8 +183,8 @@ func Migrate(ctx context.Context, db *sql.DB, cfg Config) error {
 	return migrateDialect(ctx, db, cfg)
 }
 
-// FindDefaultSchema returns the schema in which an outbox without WithSchema would find its table, or ""
-// if it would find none. SQLite has no schemas, so the result is always "" there.
+// FindDefaultSchema returns the schema in which an outbox without WithSchema would find its table,
+// or "" if it would find none. SQLite has no schemas, so the result is always "" there.
 func FindDefaultSchema(ctx context.Context, db *sql.DB, cfg Config) (string, error) {
 	kind, err := detectDatabase(ctx, db)
 	if err != nil {
