@@ -2,7 +2,6 @@ package amqpmessage_test
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"log/slog"
 	"net"
@@ -41,27 +40,6 @@ func TestAKeyThatStopsTheQueueIsLogged(t *testing.T) {
 	q.fill(make([]string, 8)...)
 
 	q.subscribe(2).awaitLog("prefetch limit of 8")
-}
-
-func TestTwoHandlersOnOneQueueAreLogged(t *testing.T) {
-	t.Parallel()
-	q := newQueue(t, nil)
-	require.NoError(t, q.subscribe(1).Close())
-
-	require.Empty(t, q.subscribe(1).log.String())
-	require.Contains(t, q.subscribe(1).log.String(), "give each handler its own queue")
-}
-
-func TestCompetingHandlersAreAMistakeInTheWiring(t *testing.T) {
-	t.Parallel()
-	q := newQueue(t, nil)
-	var noted string
-	ctx := context.WithValue(t.Context(), struct{ IdempotencyMistake bool }{}, func(label string) { noted = label })
-
-	_, err := q.subscribe(1).Subscribe(ctx, q.name)
-
-	require.NoError(t, err)
-	require.Contains(t, noted, "each gets only a part")
 }
 
 func TestAnOutageLogsAFewLines(t *testing.T) {

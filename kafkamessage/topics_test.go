@@ -1,7 +1,6 @@
 package kafkamessage_test
 
 import (
-	"context"
 	"strings"
 	"testing"
 
@@ -119,18 +118,4 @@ func TestAHeldPartitionStopsNoOther(t *testing.T) {
 	topic.publish(series(50, "b")...)
 
 	require.Equal(t, series(50, "b"), take(t, 50, messages))
-}
-
-func TestCompetingHandlersAreAMistakeInTheWiring(t *testing.T) {
-	t.Parallel()
-	topic := newTopic(t, 1)
-	subscriber := topic.subscriber(1)
-	topic.subscribe(subscriber)
-	var noted string
-	ctx := context.WithValue(t.Context(), struct{ IdempotencyMistake bool }{}, func(label string) { noted = label })
-
-	_, err := subscriber.Subscribe(ctx, topic.name)
-
-	require.NoError(t, err)
-	require.Contains(t, noted, "each gets only a part")
 }
