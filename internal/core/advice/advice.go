@@ -1,6 +1,6 @@
-// Package advice logs what a user should know about their program: likely mistakes, subscriber
-// settings that can lose events, and the events that may be crashing the process. A [Listener]'s
-// methods return nothing, so it can't change what happens to a message.
+// Package advice logs what a user should know about their program: likely mistakes, and the events
+// that may be crashing the process. A [Listener]'s methods return nothing, so it can't change what
+// happens to a message.
 package advice
 
 import (

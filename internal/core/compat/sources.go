@@ -194,7 +194,7 @@ func (q amqpQueue) source(c config) Source {
 func amqpBroker(c config) string {
 	// A subscriber that was given an open connection ignores the address in its own configuration.
 	connection := config{value: c.subscriber.lookup("ConnectionWrapper.config")}
-	if !connection.value.IsValid() {
+	if !isSet(connection.lookup("AmqpURI")) {
 		connection.value = c.lookup("Connection")
 	}
 
