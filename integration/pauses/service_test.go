@@ -72,7 +72,7 @@ func (s service) Serve(ctx context.Context, random killtest.Random) error {
 		subscriber = parking.Wrap(subscriber, parking.WithKey(keyOf), parking.WithBackoff(200*time.Millisecond, time.Second))
 		options = append(options, idempotency.WithRetries(0))
 	}
-	killtest.Must(idempotency.New(s.store, options...)).Install(router)
+	killtest.Must(idempotency.New(s.store, options...)).Install(router, orders, labels) // One test has no consumer group, so it needs the names.
 
 	if s.HasBatches {
 		stored := killtest.Must(outbox.OpenPublisher(ctx, stdlib.OpenDBFromPool(pool), publisher, outbox.WithLogger(library)))

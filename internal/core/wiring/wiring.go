@@ -144,13 +144,13 @@ func (r *reader) logUnsafeSettings() {
 	if s.DropsNacked {
 		r.log("the subscriber has NoRequeueOnNack enabled; unless the queue has a dead-letter exchange, "+
 			"add parking.Wrap or a PoisonQueue for failed events and then turn the setting off "+
-			"(see docs/guides/rabbitmq.md#keep-an-existing-dead-letter-exchange)",
+			"(see docs/guides/rabbitmq-existing.md#keep-an-existing-dead-letter-exchange)",
 			errors.New("RabbitMQ will drop or dead-letter healthy events that the subscriber nacks during a shutdown"))
 	}
 
 	if s.HasTransientQueue {
 		r.log("the queue does not survive a restart; replace it with a durable queue that has a fixed name "+
-			"(see docs/guides/rabbitmq.md#replace-a-queue)",
+			"(see docs/guides/rabbitmq-existing.md#replace-a-queue)",
 			errors.New("the queue is non-durable, auto-delete or exclusive, so RabbitMQ will delete it and its events"))
 	}
 }
