@@ -68,12 +68,11 @@ func TestSubscribersMustLeaveAConnection(t *testing.T) {
 	version3 := func(t *testing.T, db *sql.DB) subscribe {
 		t.Helper()
 		return func(group string) message.Subscriber {
-			subscriber := killtest.Must(wsql.NewSubscriber(db, wsql.SubscriberConfig{
+			// Only the router may close this version, since a second call races with the first.
+			return killtest.Must(wsql.NewSubscriber(db, wsql.SubscriberConfig{
 				ConsumerGroup: group, PollInterval: 20 * time.Millisecond, InitializeSchema: true,
 				SchemaAdapter: wsql.DefaultPostgreSQLSchema{}, OffsetsAdapter: wsql.DefaultPostgreSQLOffsetsAdapter{},
 			}, nil))
-			t.Cleanup(func() { _ = subscriber.Close() })
-			return subscriber
 		}
 	}
 	openSQLStore := func(t *testing.T, pool *pgxpool.Pool) (*sql.DB, *sqlstore.Store) {
