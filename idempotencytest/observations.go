@@ -1,6 +1,7 @@
 package idempotencytest
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -186,6 +187,7 @@ func (o *observations) recordPublished(topic string, messages []*message.Message
 			topic:         topic,
 			uuid:          msg.UUID,
 			payload:       string(msg.Payload),
+			metadata:      maps.Clone(msg.Metadata),
 			duringEventTx: duringEventTx,
 		})
 	}

@@ -1,10 +1,12 @@
 package idempotencytest
 
 import (
-	"encoding/json"
 	"slices"
 
+	"github.com/ThreeDotsLabs/watermill/message"
+
 	"github.com/watermill-idempotency/idempotency/idempotencytest/internal/scratch"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
 // publishedMessage is a message that the service has published or stored in an outbox.
@@ -13,15 +15,11 @@ type publishedMessage struct {
 	uuid    string
 	payload string
 
+	// metadata is only there for [Service.Published]. The scenarios don't compare it.
+	metadata message.Metadata
+
 	// duringEventTx is true if an event's transaction was open when the message was published.
 	duringEventTx bool
-}
-
-// outboxEnvelope is the part of an outbox's stored format that the test compares.
-type outboxEnvelope struct {
-	Topic   string `json:"destination_topic"`
-	UUID    string `json:"uuid"`
-	Payload []byte `json:"payload"`
 }
 
 // outboxMessages returns the messages that are waiting in outboxes, including delayed ones. They
@@ -29,16 +27,17 @@ type outboxEnvelope struct {
 func outboxMessages(tables scratch.Snapshot) []publishedMessage {
 	var messages []publishedMessage
 	for _, value := range tables.OutboxEnvelopes() {
-		var envelope outboxEnvelope
-		if err := json.Unmarshal([]byte(value), &envelope); err != nil {
+		envelope, err := outboxes.ParseEnvelope([]byte(value))
+		if err != nil {
 			// A row that isn't an envelope has no topic or payload to compare.
 			continue
 		}
 
 		messages = append(messages, publishedMessage{
-			topic:   envelope.Topic,
-			uuid:    envelope.UUID,
-			payload: string(envelope.Payload),
+			topic:    envelope.Topic,
+			uuid:     envelope.UUID,
+			payload:  string(envelope.Payload),
+			metadata: envelope.Metadata,
 		})
 	}
 	return messages

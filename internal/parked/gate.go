@@ -16,7 +16,7 @@ import "context"
 type Gate struct {
 	// Table is where the event would be parked. A store that uses different tables ignores the
 	// gate.
-	Table Table
+	Table ConsumerTable
 
 	// Name and Key are as in [Event].
 	Name string

@@ -21,8 +21,21 @@ func Backoff(ctx context.Context, first time.Duration, n int) bool {
 		return ctx.Err() == nil
 	}
 
+	if ctx.Value(hurryKey{}) != nil {
+		return Sleep(ctx, time.Millisecond)
+	}
+
 	doublings := min(n-1, maxDoublings)
 	return SleepWithJitter(ctx, min(first<<doublings, limits.LongestBackoff))
+}
+
+// hurryKey marks a context from [Hurry]. idempotencytest sets it on the messages that it delivers,
+// since a test can't pass options to the service's middleware.
+type hurryKey struct{}
+
+// Hurry returns a context in which [Backoff] sleeps for only a millisecond.
+func Hurry(ctx context.Context) context.Context {
+	return context.WithValue(ctx, hurryKey{}, true)
 }
 
 // SleepWithJitter is like [Sleep], but randomly shortens d by up to half.

@@ -1,9 +1,11 @@
 package scratch
 
 import (
+	"cmp"
 	"database/sql"
 	"encoding/hex"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -43,16 +45,21 @@ func (s Snapshot) ParkedErrors() []string {
 	return errs
 }
 
-// OutboxEnvelopes returns the stored form of each message in an outbox, including delayed ones.
+// OutboxEnvelopes returns the stored form of each message in an outbox, including delayed ones. A
+// table's messages are in the order they were stored.
 func (s Snapshot) OutboxEnvelopes() []string {
 	var envelopes []string
-	for name, t := range s {
+	for _, name := range slices.Sorted(maps.Keys(s)) {
 		if !holdsOutboxMessages(name) {
 			continue
 		}
 
-		for _, value := range t.sortedValues(envelopeColumn(t)) {
-			envelopes = append(envelopes, decodeValue(value))
+		// Each row starts with its number, so a shorter first value is a smaller one.
+		rows := slices.SortedFunc(strings.Lines(s[name].Rows), func(a, b string) int {
+			return cmp.Or(cmp.Compare(strings.Index(a, "\t"), strings.Index(b, "\t")), strings.Compare(a, b))
+		})
+		for _, row := range rows {
+			envelopes = append(envelopes, decodeValue(splitRow(row)[envelopeColumn(s[name])]))
 		}
 	}
 	return envelopes
