@@ -13,9 +13,11 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/memoutbox"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/internal/testhook"
 	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
@@ -44,10 +46,13 @@ const outboxPollInterval = time.Millisecond
 // Handlers run one at a time: in the order of the messages, and for each message in the order of
 // their subscriber IDs. A batch therefore has a single event, and a handler can't wait for another
 // one's reply. The middleware retries without backoff, and a nacked message is redelivered at once.
+// Only parked events keep their schedule, and their retries can run alongside other handlers.
 //
 // The test fails if a handler hasn't acked a message after a minute or 100 failed attempts. A
 // message that's parked or dead-lettered counts as acked.
 type Broker struct {
+	stopHook
+
 	tb    testing.TB
 	store idempotency.Store
 
@@ -69,11 +74,14 @@ type Broker struct {
 	err error
 }
 
+// The alias keeps the embedded field unexported.
+type stopHook = testhook.Hook
+
 // reader is a subscription to a [Broker].
 type reader struct {
 	subscription
 
-	// subscriberID is empty unless Install protects the handler.
+	// subscriberID is empty if the router doesn't have Install.
 	subscriberID string
 }
 
@@ -85,8 +93,15 @@ type queued struct {
 
 // NewBroker returns a [Broker] for a service that uses store. The broker only needs the store to see
 // when its outboxes are empty. If your service has several brokers, use this one for all of them.
+//
+// If you pass the broker itself to outbox.Open, that publisher stops when the test ends.
 func NewBroker(tb testing.TB, store idempotency.Store) *Broker {
-	b := &Broker{tb: tb, store: store, published: make(map[string][]*message.Message)}
+	b := &Broker{
+		stopHook:  testhook.New(tb.Cleanup),
+		tb:        tb,
+		store:     store,
+		published: make(map[string][]*message.Message),
+	}
 
 	tb.Cleanup(func() {
 		if err := b.drain(); err != nil {
@@ -177,13 +192,18 @@ func (b *Broker) Publish(topic string, messages ...*message.Message) error {
 // Subscribe implements [message.Subscriber].
 func (b *Broker) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	sub, out := newSubscription(ctx, topic)
-	handler, _ := ctx.Value(contract.HandlerKey{}).(contract.Handler)
+	r := reader{subscription: sub}
+
+	// Install reports any error itself.
+	if host, _ := parked.FindHost(ctx); host != nil {
+		r.subscriberID = host.SubscriberID
+	}
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
 	// A router subscribes its handlers in random order.
-	b.readers = append(b.readers, reader{subscription: sub, subscriberID: handler.SubscriberID})
+	b.readers = append(b.readers, r)
 	slices.SortStableFunc(b.readers, func(x, y reader) int { return strings.Compare(x.subscriberID, y.subscriberID) })
 	return out, nil
 }
@@ -295,6 +315,10 @@ func (b *Broker) drain() error {
 
 // countOutboxMessages leaves out the delayed messages that aren't due yet.
 func (b *Broker) countOutboxMessages() (int64, error) {
+	if memory, ok := stores.Find[memoutbox.Store](b.store); ok {
+		return int64(memoutbox.CountDue(memory)), nil
+	}
+
 	lister, ok := stores.Find[idempotency.OutboxLister](b.store)
 	if !ok {
 		return 0, nil

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
@@ -14,14 +13,19 @@ import (
 
 func testLabelIsCreatedOnce(t *testing.T) { //nolint:thelper // It is a test.
 	idempotencytest.Run(t, os.Getenv("DATABASE_URL"), func(s *idempotencytest.Service) *message.Router {
-		pool, err := pgxpool.New(t.Context(), s.DSN)
-		require.NoError(t, err)
-		s.Cleanup(pool.Close)
-		_, err = pool.Exec(t.Context(), "create table if not exists label (order_id text)")
-		require.NoError(t, err)
+		pool := s.Pool()
+		s.Once(func() {
+			_, err := pool.Exec(t.Context(), "create table label (order_id text)")
+			require.NoError(t, err)
+		})
 		store, err := postgres.Open(t.Context(), pool)
 		require.NoError(t, err)
 
+		s.Check(func() {
+			var orderID string
+			require.NoError(t, pool.QueryRow(t.Context(), "select order_id from label").Scan(&orderID))
+			require.Equal(t, "O-104", orderID)
+		})
 		return s.Handle(store, func(msg *message.Message) error {
 			// Try replacing store.DB() with pool: the test fails because a crash repeats the insert.
 			_, err := store.DB().Exec(msg.Context(), "insert into label (order_id) values ($1)", string(msg.Payload))

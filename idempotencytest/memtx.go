@@ -9,10 +9,13 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/memoutbox"
 )
 
 // MemTx is the transaction that a [MemStore] gives to handlers. It isn't safe for concurrent use.
 type MemTx struct {
+	outboxTx
+
 	store *MemStore
 	keys  []idempotency.Key
 
@@ -52,8 +55,8 @@ func (tx *MemTx) Abort(cause error) {
 	tx.abortCause = cause
 }
 
-// commitLocked makes the claims and effects of an open transaction visible, and stores the
-// handler's returned messages with the first claim.
+// commitLocked makes the claims, effects and outbox messages of an open transaction visible, and
+// stores the handler's returned messages with the first claim.
 func (tx *MemTx) commitLocked(produced []*message.Message) {
 	store := tx.store
 	for _, key := range tx.keys {
@@ -61,6 +64,7 @@ func (tx *MemTx) commitLocked(produced []*message.Message) {
 	}
 	store.claims[tx.keys[0]].record.Produced = produced
 	store.effects = append(store.effects, tx.effects...)
+	memoutbox.Commit(&tx.outboxTx)
 
 	tx.ended = true
 	close(tx.done)

@@ -11,7 +11,8 @@ import (
 
 // Parked returns the parked events of all handlers, oldest first, including those that only wait
 // behind a failed one. [parking.Event.Error] says why an event failed. The store can be a
-// [MemStore], or one from package postgres or sqlstore. Any other fails the test.
+// [MemStore], or one from package postgres or sqlstore. Any other fails the test. A MemStore leaves
+// Group and Bytes empty.
 func Parked(tb testing.TB, store idempotency.Store) []parking.Event {
 	tb.Helper()
 

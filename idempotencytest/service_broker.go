@@ -12,6 +12,8 @@ var errCrashed = errors.New("idempotencytest: can't publish after a simulated cr
 // crashBroker implements [Service.Broker]. Its two sides aren't connected: subscribers receive only the
 // test's events, and published messages are only recorded.
 type crashBroker struct {
+	stopHook
+
 	service *Service
 }
 

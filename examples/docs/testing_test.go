@@ -4,34 +4,38 @@ package docs
 
 import (
 	"context"
+	"errors"
 	"os"
 	"testing"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/require"
 	_ "modernc.org/sqlite"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 // The testing guide uses this variable.
 var server = os.Getenv(string(servers.PostgreSQL))
 
-// applyMigrations stands for the reader's migration tool.
-func applyMigrations(ctx context.Context, dsn string) error {
-	pool, err := pgxpool.New(ctx, dsn)
-	if err != nil {
-		return err
-	}
-	defer pool.Close()
-	if _, err := postgres.Open(ctx, pool); err != nil {
-		return err
-	}
-	_, err = pool.Exec(ctx, "create table stock (sku text primary key, n int); create table parcel (order_id text)")
-	return err
+// createTables stands for the reader's migration tool.
+func createTables(t *testing.T, pool *pgxpool.Pool) {
+	t.Helper()
+	_, err := pool.Exec(t.Context(), "create table stock (n int); insert into stock values (100); create table parcel (order_id text)")
+	require.NoError(t, err)
+}
+
+func countParcels(t *testing.T, pool *pgxpool.Pool) (count int) {
+	t.Helper()
+	require.NoError(t, pool.QueryRow(t.Context(), "select count(*) from parcel").Scan(&count))
+	return count
 }
 
 type parcels interface {
@@ -39,32 +43,38 @@ type parcels interface {
 }
 
 // newParcelRouter stands for the wiring of the reader's service.
-func newParcelRouter(store idempotency.Store, subscriber message.Subscriber, repository parcels) (*message.Router, error) {
-	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""))
+func newParcelRouter(
+	ctx context.Context, store idempotency.Store, pub message.Publisher, sub message.Subscriber, repository parcels,
+) (*message.Router, error) {
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix("shipping."),
+		idempotency.WithOrderingKey("order_id"), idempotency.WithOutgoingIDs())
 	if err != nil {
 		return nil, err
 	}
+	publisher, err := outbox.Open(ctx, idem, pub)
+	if err != nil {
+		return nil, err
+	}
+
 	router := message.NewDefaultRouter(nil)
 	idem.Install(router)
-	router.AddConsumerHandler("create-parcel", "orders", parking.Wrap(subscriber, parking.WithoutOrder()), func(msg *message.Message) error {
-		return repository.Create(msg.Context(), string(msg.Payload))
+	router.AddConsumerHandler("create-parcel", "orders", parking.Wrap(sub), func(msg *message.Message) error {
+		if len(msg.Payload) == 0 {
+			return idempotency.Permanent(errors.New("the order has no ID"))
+		}
+		if err := repository.Create(msg.Context(), string(msg.Payload)); err != nil {
+			return err
+		}
+		return publisher.Publish("parcels", message.NewMessageWithContext(msg.Context(), watermill.NewUUID(), msg.Payload))
 	})
 	return router, nil
 }
 
-type fakeParcels struct{ orders []string }
+type sqlParcels struct{ db *sqlstore.DB }
 
-func (f *fakeParcels) Create(_ context.Context, orderID string) error {
-	f.orders = append(f.orders, orderID)
-	return nil
-}
-
-type announcer struct{ publisher message.Publisher }
-
-func newAnnouncer(publisher message.Publisher) announcer { return announcer{publisher} }
-
-func (a announcer) Create(ctx context.Context, orderID string) error {
-	return a.publisher.Publish("parcels", message.NewMessageWithContext(ctx, idempotency.OutgoingID(ctx, "parcel-created"), []byte(orderID)))
+func (p sqlParcels) Create(ctx context.Context, orderID string) error {
+	_, err := p.db.ExecContext(ctx, "insert into parcel values (?)", orderID)
+	return err
 }
 
 type storedParcels struct {
@@ -77,7 +87,7 @@ func newParcels(db *postgres.DB, carrier func(key, orderID string)) storedParcel
 }
 
 func (p storedParcels) Create(ctx context.Context, orderID string) error {
-	if _, err := p.db.Exec(ctx, "update stock set n = n - 1 where sku = 'A'"); err != nil {
+	if _, err := p.db.Exec(ctx, "update stock set n = n - 1"); err != nil {
 		return err
 	}
 	p.carrier("pickup/"+orderID, orderID)
