@@ -238,8 +238,11 @@ func TestBrokerFailsInsteadOfHanging(t *testing.T) {
 			want: `wasn't acked within 1m0s`,
 		},
 		"Loops": {
-			handler: func(s *shop, msg *message.Message) error {
-				return s.publisher.Publish("orders", outgoing(msg.Context(), ""))
+			prepare: func(s *shop) {
+				unprotected := message.NewDefaultRouter(nil)
+				unprotected.AddHandler("echo", "echoes", s, "echoes", s, message.PassthroughHandler)
+				s.Start(unprotected)
+				s.Deliver("echoes", order("A1", ""))
 			},
 			want: `publish to each other in a loop`,
 		},

@@ -26,6 +26,7 @@ func TestRunChecksTheResultOfTheProductionSetup(t *testing.T) {
 		})
 		store, err := sqlstore.Open(t.Context(), db, sqlstore.PostgreSQL())
 		require.NoError(t, err)
+		s.Cleanup(func() { require.NoError(t, store.DB().Close()) })
 		idem := newMiddleware(t, store)
 		publisher, err := outbox.Open(t.Context(), idem, s.Broker)
 		require.NoError(t, err)

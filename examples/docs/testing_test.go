@@ -4,6 +4,7 @@ package docs
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"os"
 	"testing"
@@ -19,7 +20,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
-	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 // The testing guide uses this variable.
@@ -70,7 +70,7 @@ func newParcelRouter(
 	return router, nil
 }
 
-type sqlParcels struct{ db *sqlstore.DB }
+type sqlParcels struct{ db *sql.DB }
 
 func (p sqlParcels) Create(ctx context.Context, orderID string) error {
 	_, err := p.db.ExecContext(ctx, "insert into parcel values (?)", orderID)

@@ -16,6 +16,7 @@ const (
 	libraryCallsPattern = `'idempotency\.encoding'|` +
 		`pg_logical_emit_message\(true, 'idempotency'|` +
 		`pg_try_advisory_xact_lock\(hashtextextended\(|` +
+		`^select pg_advisory_xact_lock\(hashtextextended\(\$1, 0\)\)$|` +
 		`^select last_insert_rowid\(\) - \? \+ 1,`
 )
 
