@@ -18,8 +18,10 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
+	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 var errBroken = errors.New("broken")
@@ -157,6 +159,51 @@ func TestDeliverWaitsForEveryKindOfHandler(t *testing.T) {
 		}
 	})
 }
+
+func TestDeliverWaitsForAnOutboxTable(t *testing.T) {
+	t.Parallel()
+	store := openDatabase(t)
+	s := newShop(t, store)
+
+	// The outbox only tries again a second after the first failure.
+	var hasFailed atomic.Bool
+	slow := publisherFunc(func(topic string, messages ...*message.Message) error {
+		if !hasFailed.Swap(true) {
+			return errBroken
+		}
+		return s.Publish(topic, messages...)
+	})
+	publisher, err := outbox.Open(t.Context(), s.idem, slow, outbox.WithName("labels"))
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, publisher.Shutdown()) })
+	s.router.AddConsumerHandler("label", "orders", s, func(msg *message.Message) error {
+		return publisher.Publish("labels", outgoing(msg.Context(), "label"))
+	})
+	s.Start(s.router)
+
+	s.Deliver("orders", order("A1", ""))
+
+	require.Equal(t, []string{"label"}, payloads(s.Published("labels")))
+}
+
+// openDatabase returns a store whose database has no other test's outbox.
+func openDatabase(t *testing.T) *postgres.Store {
+	t.Helper()
+
+	config := pgtest.Config(t, 8)
+	config.ConnConfig.Database = pgtest.Database(t, "")
+	store, err := postgres.Open(t.Context(), pgtest.Open(t, config))
+	require.NoError(t, err)
+	return store
+}
+
+type publisherFunc func(topic string, messages ...*message.Message) error
+
+func (f publisherFunc) Publish(topic string, messages ...*message.Message) error {
+	return f(topic, messages...)
+}
+
+func (publisherFunc) Close() error { return nil }
 
 func TestDeliverSkipsTheBackoff(t *testing.T) {
 	t.Parallel()

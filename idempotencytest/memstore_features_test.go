@@ -15,10 +15,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
-	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 // PostgreSQL is the oracle for what a MemStore parks, publishes and refuses.
@@ -80,11 +78,7 @@ func TestMemStoreBehavesLikeADatabase(t *testing.T) {
 		return published, parked
 	}
 
-	config := pgtest.Config(t, 8)
-	config.ConnConfig.Database = pgtest.Database(t, "")
-	database, err := postgres.Open(t.Context(), pgtest.Open(t, config))
-	require.NoError(t, err)
-	wantPublished, wantParked := play(database)
+	wantPublished, wantParked := play(openDatabase(t))
 
 	published, parked := play(idempotencytest.NewMemStore())
 
