@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"fmt"
 	"io"
+	"slices"
 	"testing"
 	"time"
 
@@ -51,6 +52,16 @@ func TestSetup(t *testing.T) {
 			})
 		}
 	}
+
+	t.Run("ThereAndBack/KeptQueues/rabbitmq", func(t *testing.T) {
+		t.Parallel()
+		s := newShipping(t, "rabbitmq")
+		s.suffix = otherSuffix
+
+		s.thereAndBack(release, checkout)
+
+		s.finish()
+	})
 }
 
 // shipping has the database, topics and traffic of testdata/setup.
@@ -61,6 +72,9 @@ type shipping struct {
 	db     *sql.DB
 	prefix string
 	args   []string
+
+	// suffix ends the names of the queues that both versions use.
+	suffix string
 
 	producer    message.Publisher
 	stopTraffic func()
@@ -150,7 +164,7 @@ func (s *shipping) finish() {
 }
 
 func (s *shipping) start(version binary, args ...string) *process {
-	instance := version.start(s.T, nil, append(args, s.args...)...)
+	instance := version.start(s.T, nil, slices.Concat(s.args, []string{"-suffix", s.suffix}, args)...)
 	require.Equal(s, "running", instance.read(s.T))
 	return instance
 }
@@ -177,7 +191,7 @@ func (s *shipping) send(n int) {
 // events with a wiring that matches the pattern.
 func (s *shipping) awaitWork(instances int, wiring string) {
 	for handler, topic := range map[string]string{"create-label": "orders", "book-pickup": "labels"} {
-		s.broker.AwaitConsumers(s.T, s.prefix+topic, s.prefix+handler, instances)
+		s.broker.AwaitConsumers(s.T, s.prefix+topic, s.prefix+handler+s.suffix, instances)
 
 		count := fmt.Sprintf("select count(*) from effect where handler = '%s' and wiring like '%s'", handler, wiring)
 		s.AwaitQuery(s.db, s.Count(s.db, count)+2*shippingKeys, count)

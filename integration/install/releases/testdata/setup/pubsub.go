@@ -48,7 +48,15 @@ func newPubSub() (message.Publisher, message.Subscriber, error) {
 	if *broker == "kafka" {
 		return kafkamessage.NewPubSub(kafkamessage.Config{Brokers: kafkaBrokers})
 	}
-	return amqpmessage.NewPubSub(amqpmessage.Config{URL: amqpURL})
+
+	config := amqpmessage.Config{URL: amqpURL}
+	if *suffix != "" {
+		config.Queues = map[string]string{
+			*prefix + "create-label": *prefix + "orders_" + *prefix + "create-label" + *suffix,
+			*prefix + "book-pickup":  *prefix + "labels_" + *prefix + "book-pickup" + *suffix,
+		}
+	}
+	return amqpmessage.NewPubSub(config)
 }
 
 // setOrderingKey leaves the key to the middleware.

@@ -27,10 +27,7 @@ const wiring = "recipes"
 
 const concurrency = 4
 
-var (
-	suffix    = flag.String("suffix", "", "what a group's or queue's name has after the subscriber ID")
-	isInOrder = flag.Bool("in-order", false, "keep all the outbox's messages in order")
-)
+var isInOrder = flag.Bool("in-order", false, "keep all the outbox's messages in order")
 
 func run(untilStop context.Context, router *message.Router) error {
 	ctx := context.Background()

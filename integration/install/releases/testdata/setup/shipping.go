@@ -26,6 +26,7 @@ var (
 	broker   = flag.String("broker", "", "kafka or rabbitmq")
 	database = flag.String("database", "", "the connection string")
 	prefix   = flag.String("prefix", "", "the start of every subscriber ID and topic")
+	suffix   = flag.String("suffix", "", "what a group's or queue's name has after the subscriber ID")
 
 	kafkaBrokers = strings.Split(os.Getenv("IDEMPOTENCY_KAFKA_BROKERS"), ",")
 	amqpURL      = os.Getenv("IDEMPOTENCY_AMQP_URL")
