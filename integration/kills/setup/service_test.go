@@ -162,6 +162,11 @@ func (h *handlers) cqrs(ctx context.Context, _ *event) error {
 }
 
 func (h *handlers) batch(msgs []*message.Message) error {
+	// The test locks this table to let events pile up.
+	if _, err := h.db.Exec(msgs[0].Context(), "select from gate"); err != nil {
+		return err
+	}
+
 	for _, msg := range msgs {
 		e, err := h.write("batch", msg)
 		if err != nil {

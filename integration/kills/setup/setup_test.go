@@ -51,6 +51,7 @@ func TestKillsAndRename(t *testing.T) {
 			t.Parallel()
 			r := newRig(t, broker)
 
+			r.fillBatches()
 			r.sendPoisonAndDuplicates()
 			r.killAtEachTrap()
 			r.refuseRename()
@@ -93,7 +94,7 @@ func newRig(t *testing.T, broker string) *rig {
 
 	source, _ := dbtest.PGX.EmptySource(t)
 	r.db = r.Open("pgx", source)
-	r.Exec(r.db, "create table trap (point text)")
+	r.Exec(r.db, "create table trap (point text); create table gate ()")
 	r.Exec(r.db, "create table effect (id bigserial, handler text, event_key text, number int, process int, tx bigint default txid_current())")
 
 	prefix := killtest.NewName() + "."
@@ -109,6 +110,23 @@ func newRig(t *testing.T, broker string) *rig {
 	r.instances = [2]*killtest.Process{r.start(0, r.service), r.start(1, r.service)}
 	r.awaitBothInstances()
 	return r
+}
+
+// fillBatches blocks the batch handler until the broker has several events of each key for it.
+func (r *rig) fillBatches() {
+	gate := killtest.Must(r.db.BeginTx(r.Context(), nil))
+	killtest.Must(gate.ExecContext(r.Context(), "lock table gate"))
+
+	for n := range 8 * keys {
+		r.send(fmt.Sprint(n%keys), event{})
+	}
+	r.AwaitQuery(r.db, len(r.sent), "select count(*) from effect where handler = 'returning'")
+	r.AwaitTrue("an empty outbox", func() bool { return r.Count(r.db, "select count(*) from idempotency_outbox") == 0 })
+	require.NoError(r, gate.Rollback())
+	r.awaitHealthyKeys()
+
+	const batchesThatRepeatAKey = "select count(*) from (select from effect where handler = 'batch' group by tx, event_key having count(*) > 1) b"
+	require.Positive(r, r.Count(r.db, batchesThatRepeatAKey))
 }
 
 func (r *rig) sendPoisonAndDuplicates() {
@@ -199,9 +217,6 @@ func (r *rig) judge() {
 	}
 	require.Equal(r, len(r.numbers), r.Count(r.db, "select count(distinct event_key) from effect"))
 	require.Zero(r, r.Count(r.db, "select count(*) from idempotency_parked"))
-
-	const batchesThatRepeatAKey = "select count(*) from (select from effect where handler = 'batch' group by tx, event_key having count(*) > 1) b"
-	require.Positive(r, r.Count(r.db, batchesThatRepeatAKey))
 	require.False(r, r.broker.Exists(r.T, r.service.Prefix+"orders", r.service.Prefix+"renamed"))
 }
 
