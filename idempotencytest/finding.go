@@ -48,7 +48,7 @@ const (
 		"(a crash loses in-memory state even if you use AfterCommit); " +
 		"if that state triggers an external call, publish a message and make the call from a downstream handler"
 
-	fixPublishing = "publish through the outbox (outbox.OpenPublisher) with the handler's context set on the message, " +
+	fixPublishing = "publish through the outbox (outbox.Open) with the handler's context set on the message, " +
 		"or return the message from the handler"
 
 	ranOutsideEventTx = "ran outside the event's transaction; " +

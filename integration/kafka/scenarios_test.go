@@ -9,7 +9,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	"go.uber.org/goleak"
 
-	"github.com/watermill-idempotency/idempotency/integration/internal/feedtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/paritytest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
@@ -19,7 +18,7 @@ func TestMain(m *testing.M) {
 	leaktest.Main(m, append(paritytest.Leaks,
 		// Sarama counts with go-metrics, whose one ticker never ends.
 		goleak.IgnoreTopFunction("github.com/rcrowley/go-metrics.(*meterArbiter).tick"),
-		feedtest.IgnoreRefusedRouters,
+		leaktest.IgnoreRefusedRouters,
 	)...)
 }
 

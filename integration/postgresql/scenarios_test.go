@@ -10,13 +10,12 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
-	"github.com/watermill-idempotency/idempotency/integration/internal/wiringtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
-func TestMain(m *testing.M) { leaktest.Main(m, wiringtest.IgnoreRefusedRouters) }
+func TestMain(m *testing.M) { leaktest.Main(m, leaktest.IgnoreRefusedRouters) }
 
 func TestBrokers(t *testing.T) {
 	t.Parallel()

@@ -8,12 +8,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
-	"github.com/watermill-idempotency/idempotency/integration/internal/wiringtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 
-func TestMain(m *testing.M) { leaktest.Main(m, wiringtest.IgnoreRefusedRouters) }
+func TestMain(m *testing.M) { leaktest.Main(m, leaktest.IgnoreRefusedRouters) }
 
 func TestBrokers(t *testing.T) {
 	t.Parallel()

@@ -12,7 +12,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
@@ -26,9 +25,6 @@ const (
 
 	countRecords = "select count(*) from idempotency_change where action = 'idempotency: topic reader'"
 )
-
-// IgnoreRefusedRouters ignores the goroutine that a router leaves behind if it refuses to start.
-var IgnoreRefusedRouters = goleak.IgnoreAnyFunction("github.com/ThreeDotsLabs/watermill/message.(*Router).watchAllHandlersStopped.func1")
 
 // Run runs the scenarios with each driver.
 func Run(t *testing.T, drivers dbtest.Drivers) {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
@@ -17,9 +16,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
-
-// IgnoreRefusedRouters ignores the goroutine in which a router that has failed to start keeps waiting for its handlers.
-var IgnoreRefusedRouters = goleak.IgnoreAnyFunction("github.com/ThreeDotsLabs/watermill/message.(*Router).watchAllHandlersStopped.func1")
 
 // Subscriber returns a new subscriber for a topic, in a consumer group or with a queue of the given name.
 type Subscriber func(t *testing.T, topic, group string) message.Subscriber

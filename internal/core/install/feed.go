@@ -21,6 +21,9 @@ const feedTimeout = 30 * time.Second
 
 // History is what a store remembers about the readers of a topic.
 type History interface {
+	// RecentTopics returns the topics of a subscriber's newest claims.
+	RecentTopics(ctx context.Context, subscriberID string) ([]string, error)
+
 	// Readers lists the subscriber IDs that have claims, under the topics of their newest ones. The
 	// handlers that start together share the result, so don't modify it.
 	Readers(ctx context.Context) (map[string][]string, error)
@@ -119,7 +122,7 @@ func (g *feedGuard) findObjection(ctx context.Context, feed contract.Feed) (stri
 	defer cancel()
 
 	// An instance saves its record before its first claim, so read them in the opposite order.
-	topics, err := g.installation.installer.RecentTopics(ctx, g.id)
+	topics, err := g.history.RecentTopics(ctx, g.id)
 	if err != nil {
 		return "", err
 	}

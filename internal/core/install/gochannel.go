@@ -1,8 +1,6 @@
 package install
 
 import (
-	"context"
-
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
@@ -68,7 +66,3 @@ func (g *goChannelGuard) Publish(topic string, messages ...*message.Message) err
 	}
 	return nil
 }
-
-type topicReaders struct{}
-
-func (topicReaders) add(context.Context, string) {}

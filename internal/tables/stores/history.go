@@ -8,17 +8,16 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/install"
 )
 
-// BrokerTraits implements [install.BrokerStore].
-func (h *Hooks) BrokerTraits() install.BrokerTraits {
-	return install.BrokerTraits{
-		Pool:    func(context.Context) chan struct{} { return h.limit },
-		History: History{Source: h},
-	}
-}
-
 // History implements [install.History] on all of a store's databases.
 type History struct {
 	Source Source
+}
+
+// RecentTopics implements [install.History].
+func (h History) RecentTopics(ctx context.Context, subscriberID string) ([]string, error) {
+	return Gather(ctx, h.Source, allDatabases, func(ctx context.Context, db Database) ([]string, error) {
+		return db.Claims.RecentTopics(ctx, subscriberID)
+	})
 }
 
 // readersKey is a key for [background.Once].

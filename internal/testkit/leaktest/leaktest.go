@@ -17,6 +17,9 @@ import (
 // for longer. It is shorter than the patience of other waits, so that a goroutine that only a timeout ends still counts as a leak.
 const grace = 10 * time.Second
 
+// IgnoreRefusedRouters ignores the goroutine that Watermill leaves behind when a router fails to start.
+var IgnoreRefusedRouters = goleak.IgnoreAnyFunction("github.com/ThreeDotsLabs/watermill/message.(*Router).watchAllHandlersStopped.func1")
+
 // Main runs the tests, and then waits for their goroutines to end. It also checks the lines that they logged. Call it
 // from TestMain.
 func Main(m *testing.M, ignored ...goleak.Option) {
