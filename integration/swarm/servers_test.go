@@ -4,9 +4,12 @@ package swarm
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -26,8 +29,8 @@ type realBroker struct {
 	*run
 	records
 	publish        func(topic string, msg *message.Message)
-	newSubscriber  func(p *process, topic string, network *nettest.Network) message.Subscriber
-	countConsumers func(topic string) int
+	newSubscriber  func(p *process, handler string, network *nettest.Network) message.Subscriber
+	countConsumers func(handler string) int
 	// networks has the *nettest.Network of each *process.
 	networks sync.Map
 }
@@ -60,14 +63,44 @@ func (b *realBroker) connectToKafka() {
 		record.Key = sarama.StringEncoder(keyOf(msg))
 		check(producer.SendMessages([]*sarama.ProducerMessage{record}))
 	}
-	b.countConsumers = func(topic string) int { return len(must(admin.DescribeConsumerGroups([]string{topic}))[0].Members) }
-	b.newSubscriber = func(p *process, topic string, network *nettest.Network) message.Subscriber {
-		config := kafka.DefaultSaramaSubscriberConfig()
-		config.Consumer.Offsets.Initial, config.Net.Proxy.Enable, config.Net.Proxy.Dialer = sarama.OffsetOldest, true, network
-		// A crashed instance keeps its partitions for this long.
-		config.Consumer.Group.Session.Timeout, config.Consumer.Group.Heartbeat.Interval = 6*time.Second, 300*time.Millisecond
-		return must(kafkamessage.Parallel(kafka.SubscriberConfig{Brokers: addresses, ConsumerGroup: topic, OverwriteSaramaConfig: config}, b.atOnce, p.logger))
+	if b.has(asksMiddleware) {
+		b.reserveGroups()
 	}
+	b.countConsumers = func(handler string) int {
+		return len(must(admin.DescribeConsumerGroups([]string{b.group(handler)}))[0].Members)
+	}
+	b.newSubscriber = func(p *process, handler string, network *nettest.Network) message.Subscriber {
+		configure := func(config *sarama.Config) {
+			config.Consumer.Offsets.Initial, config.Net.Proxy.Enable, config.Net.Proxy.Dialer = sarama.OffsetOldest, true, network
+			// A crashed instance keeps its partitions for this long.
+			config.Consumer.Group.Session.Timeout, config.Consumer.Group.Heartbeat.Interval = 6*time.Second, 300*time.Millisecond
+		}
+		if b.group(handler) == handler {
+			pub, sub, err := kafkamessage.NewPubSub(kafkamessage.Config{Brokers: addresses, Configure: configure})
+			check(err)
+			check(pub.Close())
+			return sub
+		}
+
+		config := kafka.SubscriberConfig{Brokers: addresses, ConsumerGroup: b.group(handler), OverwriteSaramaConfig: kafka.DefaultSaramaSubscriberConfig()}
+		configure(config.OverwriteSaramaConfig)
+		return must(kafkamessage.Parallel(config, b.atOnce, p.logger))
+	}
+}
+
+// group returns a handler's consumer group. NewPubSub names it after the subscriber ID.
+func (b *realBroker) group(handler string) string {
+	if b.has(asksMiddleware) && handler != leftOutHandler {
+		return handler
+	}
+	return b.topic(handler)
+}
+
+// reserveGroups waits until no other seed uses NewPubSub, since all seeds have the same subscriber IDs.
+func (b *realBroker) reserveGroups() {
+	lock := must(os.Create(filepath.Join(os.TempDir(), "idempotency-swarm-groups.lock")))
+	b.t.Cleanup(func() { check(lock.Close()) })
+	check(syscall.Flock(int(lock.Fd()), syscall.LOCK_EX))
 }
 
 func (b *realBroker) connectToRabbitMQ() {
@@ -83,8 +116,8 @@ func (b *realBroker) connectToRabbitMQ() {
 	b.publish = func(topic string, msg *message.Message) {
 		check(channel.PublishWithContext(b.t.Context(), "", topic, false, false, must(config.Marshaler.Marshal(msg))))
 	}
-	b.countConsumers = func(topic string) int {
-		return must(channel.QueueDeclarePassive(topic, true, false, false, false, nil)).Consumers
+	b.countConsumers = func(handler string) int {
+		return must(channel.QueueDeclarePassive(b.topic(handler), true, false, false, false, nil)).Consumers
 	}
 	b.newSubscriber = func(p *process, _ string, network *nettest.Network) message.Subscriber {
 		config := config
@@ -101,7 +134,7 @@ func (b *realBroker) send(handler string, msg *message.Message) {
 func (b *realBroker) subscriber(p *process, handler string) message.Subscriber {
 	stored, _ := b.networks.LoadOrStore(p, &nettest.Network{})
 	network := stored.(*nettest.Network)
-	subscriber := b.newSubscriber(p, b.topic(handler), network)
+	subscriber := b.newSubscriber(p, handler, network)
 	context.AfterFunc(p.alive, func() {
 		b.networks.Delete(p)
 		network.Down()
@@ -138,7 +171,7 @@ func (b *realBroker) loseAcks() {
 }
 
 // showsPause reports whether the handler has left.
-func (b *realBroker) showsPause(handler string) bool { return b.countConsumers(b.topic(handler)) == 0 }
+func (b *realBroker) showsPause(handler string) bool { return b.countConsumers(handler) == 0 }
 
 func (b *realBroker) disconnect() {
 	b.networks.Range(func(key, network any) bool {
