@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 	_ "modernc.org/sqlite"
@@ -82,6 +83,10 @@ func crossBrokers(t *testing.T, d dbtest.Driver, poolSize int) { //nolint:thelpe
 	})
 	idempotency.AddOrderedBatchHandler(router, "batch", results, fromKafka, func(msgs []*message.Message) error {
 		for _, msg := range msgs {
+			// A wrong record key would break the order only now and then.
+			if key, _ := kafka.MessageKeyFromCtx(msg.Context()); string(key) != msg.Metadata.Get(brokers.KeyMetadata) {
+				t.Errorf("the record key %q isn't the ordering key", key)
+			}
 			if err := write("batch", msg); err != nil {
 				return err
 			}
