@@ -25,7 +25,7 @@ func TestLabelIsCreatedOnce(t *testing.T) {
 		pool, err := pgxpool.New(s.Context(), s.DSN)
 		require.NoError(s, err)
 		s.Cleanup(pool.Close)
-		router, err := shipping.NewRouter(pool, "orders", s.Broker, s.Broker, io.Discard)
+		router, err := shipping.NewRouter(pool, "orders", s.Broker, io.Discard)
 		require.NoError(s, err)
 		return router
 	}, order)

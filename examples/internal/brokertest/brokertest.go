@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/examples/shipping"
-	"github.com/watermill-idempotency/idempotency/internal/core/advice"
+	"github.com/watermill-idempotency/idempotency/internal/core/wiring"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -31,13 +31,21 @@ func Run(t *testing.T, broker servers.Server, connect shipping.Connect) (topic s
 	require.NoError(t, err)
 	requireSound(t, subscriber, topic)
 	out := &logtest.Log{}
-	router, err := shipping.NewRouter(pool, topic, publisher, subscriber, out)
+	router, err := shipping.NewRouter(pool, topic, subscriber, out)
 	require.NoError(t, err)
 	const orders = 10
 
-	require.NoError(t, shipping.PlaceOrders(publisher, topic, orders))
+	// The other brokers also have to keep the events that are older than the first subscription.
+	hasQueue := broker == servers.RabbitMQ
+	if !hasQueue {
+		require.NoError(t, shipping.PlaceOrders(publisher, topic, orders))
+	}
 	stopped := make(chan error, 1)
 	go func() { stopped <- router.Run(context.WithoutCancel(t.Context())) }()
+	if hasQueue {
+		await.Receive(t, router.Running())
+		require.NoError(t, shipping.PlaceOrders(publisher, topic, orders))
+	}
 	await.Value(t, 2*orders, func() int { return min(len(out.With()), 2*orders) }, "events are missing")
 	require.NoError(t, router.Close())
 	require.NoError(t, <-stopped)
@@ -55,12 +63,14 @@ func Run(t *testing.T, broker servers.Server, connect shipping.Connect) (topic s
 	return topic
 }
 
-// requireSound fails the test if the start would log a setting of the subscriber.
+// requireSound fails the test if the start would log or refuse a setting of the subscriber.
 func requireSound(t *testing.T, subscriber message.Subscriber, topic string) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var log logtest.Log
-	advice.CheckSubscriber(ctx, advice.Handler{SubscriberID: "example", Logger: log.Logger()}, subscriber, topic)
+	handler := wiring.Handler{SubscriberID: "example", Logger: log.Logger(), IsCoveredByDefault: func() bool { return true }}
+	_, _, err := wiring.Check(ctx, handler, subscriber, topic)
+	require.NoError(t, err)
 	require.Empty(t, log.All())
 }

@@ -4,17 +4,17 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/examples/shipping"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
@@ -35,78 +35,79 @@ func Deploy(t *testing.T, broker servers.Server, connect shipping.Connect) (topi
 		for range n {
 			id := strconv.Itoa(len(events))
 			events = append(events, id)
-			require.NoError(t, publisher.Publish(topic, message.NewMessage(id, []byte("O-104"))))
+			msg := message.NewMessage(id, nil)
+			msg.Metadata.Set("order_id", "O-104")
+			require.NoError(t, publisher.Publish(topic, msg))
 		}
 	}
-	done := &effects{}
-	publish(20)
+	done := deployment{t: t, topic: topic, store: idempotencytest.NewMemStore()}
 
 	overlap := make(chan struct{})
-	stopOld := done.consume(t, oldSubscriber, topic, func(ctx context.Context) {
-		switch n := len(done.list()); {
+	stopOld := done.start(oldSubscriber, func(running context.Context) {
+		switch n := len(done.store.Effects()); {
 		case n >= 20:
-			<-ctx.Done()
+			<-running.Done()
 		case n >= 1:
 			<-overlap
 		}
 	})
-	done.await(t, 1)
-	stopNew := done.consume(t, newSubscriber, topic, func(context.Context) {})
+	publish(20)
+	done.await(1)
+	stopNew := done.start(newSubscriber, func(context.Context) {})
 	publish(20)
 	close(overlap)
-	done.await(t, 20)
+	done.await(20)
 	stopOld()
-	done.await(t, len(events))
+	done.await(len(events))
 	stopNew()
 
-	require.Equal(t, events, done.list())
+	require.Equal(t, events, done.store.Effects())
 	require.NoError(t, errors.Join(publisher.Close(), unused.Close()))
 	return topic
 }
 
-// effects has the IDs of events in the order in which they took effect. Like the middleware, it skips duplicates.
-type effects struct {
-	mu  sync.Mutex
-	ids []string
+// deployment is a service whose store has the IDs of events in the order in which they took effect.
+type deployment struct {
+	t     *testing.T
+	topic string
+	store *idempotencytest.MemStore
 }
 
-// consume runs an instance until stop. An event takes effect when work returns, unless the instance has been stopped.
-func (e *effects) consume(t *testing.T, subscriber message.Subscriber, topic string, work func(context.Context)) (stop func()) {
+// start runs an instance until stop. An event takes effect when work returns, unless the instance
+// has been stopped. The handler's subscriber ID is the topic followed by ".label".
+func (d deployment) start(subscriber message.Subscriber, work func(running context.Context)) (stop func()) {
+	t := d.t
 	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	messages, err := subscriber.Subscribe(ctx, topic)
+	idem, err := idempotency.New(d.store, idempotency.WithSubscriberPrefix(d.topic+"."),
+		idempotency.WithOrderingKey("order_id"), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(t, err)
-	var running sync.WaitGroup
-	running.Go(func() {
-		for msg := range messages {
-			if work(ctx); ctx.Err() == nil {
-				e.add(msg.UUID)
-				msg.Ack()
-			}
+	router := message.NewDefaultRouter(nil)
+	idem.Install(router)
+
+	running, cancel := context.WithCancel(t.Context())
+	router.AddConsumerHandler("label", d.topic, subscriber, func(msg *message.Message) error {
+		work(running)
+		tx, err := idempotency.TxFromContext[*idempotencytest.MemTx](msg.Context())
+		if err != nil {
+			return err
 		}
+		return errors.Join(running.Err(), tx.Write(msg.UUID))
 	})
+	stopped := make(chan error, 1)
+	go func() { stopped <- router.Run(running) }()
+	select {
+	case <-router.Running():
+	case err := <-stopped:
+		t.Fatalf("the router did not start: %v", err)
+	}
+
 	return func() {
 		cancel()
-		require.NoError(t, subscriber.Close())
-		running.Wait()
+		require.NoError(t, errors.Join(await.Receive(t, stopped), subscriber.Close()))
 	}
 }
 
-func (e *effects) add(id string) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if !slices.Contains(e.ids, id) {
-		e.ids = append(e.ids, id)
-	}
-}
-
-func (e *effects) list() []string {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return slices.Clone(e.ids)
-}
-
-func (e *effects) await(t *testing.T, n int) {
-	t.Helper()
-	await.Value(t, n, func() int { return min(len(e.list()), n) }, "events are missing")
+func (d deployment) await(n int) {
+	d.t.Helper()
+	await.Value(d.t, n, func() int { return min(len(d.store.Effects()), n) }, "events are missing")
 }

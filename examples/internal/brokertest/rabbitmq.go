@@ -1,14 +1,11 @@
 package brokertest
 
 import (
-	"errors"
 	"testing"
 
-	"github.com/ThreeDotsLabs/watermill"
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/examples/shipping"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
@@ -35,6 +32,17 @@ func DeleteQueues(t *testing.T, queues ...string) {
 	})
 }
 
+// DeleteHandlerQueues deletes what amqpmessage.NewPubSub has declared for a handler.
+func DeleteHandlerQueues(t *testing.T, topic, subscriberID string) {
+	t.Helper()
+	deadLetters := subscriberID + ".dead"
+	DeleteQueues(t, topic+"_"+subscriberID, deadLetters+"_"+subscriberID)
+	WithChannel(t, func(channel *amqp091.Channel) {
+		require.NoError(t, channel.ExchangeDelete(topic, false, false))
+		require.NoError(t, channel.ExchangeDelete(deadLetters, false, false))
+	})
+}
+
 // WithChannel calls use with a channel to RabbitMQ, and then closes its connection.
 func WithChannel(t *testing.T, use func(*amqp091.Channel)) {
 	t.Helper()
@@ -44,35 +52,6 @@ func WithChannel(t *testing.T, use func(*amqp091.Channel)) {
 	channel, err := conn.Channel()
 	require.NoError(t, err)
 	use(channel)
-}
-
-// CheckConsumerTimeout checks that connect creates its queue without a timeout argument, and that
-// it can subscribe to the queue once it exists. Only RabbitMQ 4.3 and later compare that argument when
-// a queue is declared again.
-func CheckConsumerTimeout(t *testing.T, connect shipping.Connect) {
-	t.Helper()
-	topic := "orders-" + watermill.NewShortUUID()
-	t.Cleanup(func() { DeleteQueues(t, topic, topic+".dead") })
-	arguments := amqp091.Table{
-		"x-queue-type":              "quorum",
-		"x-single-active-consumer":  true,
-		"x-dead-letter-exchange":    "",
-		"x-dead-letter-routing-key": topic + ".dead",
-	}
-	declare := func(channel *amqp091.Channel) {
-		_, err := channel.QueueDeclare(topic, true, false, false, false, arguments)
-		require.NoError(t, err)
-	}
-	subscribe := func() {
-		publisher, subscriber, err := connect(topic, watermill.NopLogger{})
-		require.NoError(t, err)
-		_, err = subscriber.Subscribe(t.Context(), topic)
-		require.NoError(t, errors.Join(err, subscriber.Close(), publisher.Close()))
-	}
-
-	subscribe()
-	WithChannel(t, declare)
-	subscribe()
 }
 
 // CheckKeepsDeadLetters puts a message into an empty queue, and looks at it more often than RabbitMQ's default limit allows.
