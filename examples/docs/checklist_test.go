@@ -23,18 +23,30 @@ const (
 	shippingLabels    = "select concat(string_agg(event_id, ' ' order by event_id)) from shipping_label"
 )
 
-func TestPageQuotesTheProductionExample(t *testing.T) {
+// An excerpt may leave lines out, but must have the others as the example does, and in its order.
+func TestPagesQuoteTheProductionExample(t *testing.T) {
 	t.Parallel()
-	oneLine := func(code string) string { return strings.Join(strings.Fields(code), " ") }
-	// The example lets Open create the tables, and the checklist shows the alternative.
-	example := oneLine(strings.Replace(readFile(t, productionExample), "postgres.Open", "postgres.New", 1))
+	lines := func(code string) (all []string) {
+		for line := range strings.Lines(comment.ReplaceAllString(code, "")) {
+			if line = strings.TrimSpace(line); line != "" {
+				all = append(all, line)
+			}
+		}
+		return all
+	}
 	excerpts := slices.DeleteFunc(manualtest.Blocks(t, "go"), func(block manualtest.CodeBlock) bool {
-		return block.Page != "docs/guides/production.md"
+		isInREADME := block.Page == "README.md" && strings.Contains(block.Code, "NewPubSub")
+		return block.Page != "docs/guides/production.md" && !isInREADME
 	})
 
 	require.NotEmpty(t, excerpts)
 	for _, excerpt := range excerpts {
-		require.Contains(t, example, oneLine(excerpt.Code))
+		rest := lines(readFile(t, productionExample))
+		for _, line := range lines(excerpt.Code) {
+			at := slices.Index(rest, line)
+			require.GreaterOrEqual(t, at, 0, "%s:%d has %q", excerpt.Page, excerpt.Line, line)
+			rest = rest[at+1:]
+		}
 	}
 }
 
@@ -55,7 +67,6 @@ func TestProductionExample(t *testing.T) {
 	await.Value(t, "2", s.query("select count(*)::text from idempotency_parked"))
 	await.Value(t, "O-1/placed O-3/placed", s.query(shippingLabels))
 	s.awaitAnswer("/idempotency/", "O-2/placed")
-	s.awaitAnswer("/health", "^200")
 
 	cli := commandtest.Build(t).With(s.env...)
 	cli.Succeeds(t, validOrder, "correct", "--yes", s.name+".create-label", "O-2/placed", "-")
@@ -96,7 +107,7 @@ func TestRefusedLabelHoldsBackOnlyItsOrder(t *testing.T) {
 
 	s.sendEvent("O-1/placed", `{"Address": "`+strings.Repeat("Long Street ", 500)+`"}`)
 	s.sendEvent("O-1/moved", validOrder)
-	s.awaitAnswer("/health", "^200")
+	s.awaitAnswer("/metrics", "^200")
 	await.Value(t, "O-1/moved O-1/placed", s.query(shippingLabels))
 	s.sendEvent("O-2/placed", validOrder)
 	await.Value(t, "O-1/moved O-1/placed O-2/placed", s.query(shippingLabels))

@@ -63,13 +63,13 @@ func (r *literalReader) install() {
 
 func (r *literalReader) splitHandler() {
 	r.replace("check(countOrders(", "")
-	r.insert(beforeRun, r.block("secondStore"))
+	r.addHandler("count-orders", r.block("secondStore"))
 	r.commitOffsets("shipping.count-orders", "orders")
 	r.mayRetry = true
 }
 
 func (r *literalReader) addEmails() {
-	r.insert(beforeHandlers, strings.Replace(r.block("outbox.OpenPublisher", "publisher.Start(ctx, router)"), "stdlib.OpenDBFromPool(pool)", "sqlDB", 1))
+	r.insert(beforeHandlers, "pub := brokerPublisher\n"+r.excerpt("docs/guides/outbox.md", "outbox.Open("))
 	r.code += r.block("func sendNotice") + r.block("func notify")
 	r.code += `
 		func sendEmail(_ context.Context, notice Notice) error {
@@ -80,7 +80,7 @@ func (r *literalReader) addEmails() {
 		}
 		`
 	r.insert(beforeEndOfHandler, `if err := notify(msg.Context(), publisher, Notice{UserID: label.OrderID}); err != nil { return err }`)
-	r.insert(beforeRun, r.block(`"send-notice"`))
+	r.addHandler("send-notice", r.block(`"send-notice"`))
 	r.promised["email"] = once
 
 	// A recipient who can never be reached must not block everyone else's emails.

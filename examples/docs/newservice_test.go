@@ -16,7 +16,7 @@ func growNew(t *testing.T) {
 
 	r.follow(r.check, []page{
 		{"example", r.copyExample},
-		{"checklist", r.useMigrations},
+		{"migrations", r.useMigrations},
 		{"payments", r.addPayments},
 		{"emails", r.addEmails},
 		{"batches", r.addBatches},
@@ -36,21 +36,22 @@ func (r *reader) copyExample() {
 	r.code += shipping[strings.Index(shipping, "func check"):]
 	r.replace(`"net/http"`, `"net/http"`+"\n"+`"net/http/httptest"`)
 
-	r.replace("handle := ", "db := store.DB()\nhandle := createLabel(db, publisher)")
-	r.replace(`return publisher.Publish("labels"`, `if err := publisher.Publish("labels", created); err != nil { return err }
+	r.insert("router := ", "db := store.DB()\n_ = db")
+	r.insert("server := ", r.block("idem.Health()"))
+	r.code += r.block("func announce(")
+	r.replace(`return publisher.Publish("labels"`, `if err := announce(publisher, msg); err != nil { return err }
 		{
-			order, labelID := orderID, ""
+			order, labelID := msg.Metadata.Get("order_id"), ""
 			if err := db.QueryRow(ctx, "select id::text from label where order_id = $1", order).Scan(&labelID); err != nil { return err }
 			return misbehave(msg)
 		}`)
 	r.replace("return router.Run(", "check(router.Run(untilSignal))\nreturn nil")
-	r.insert(beforeRun, `labels, err := newKafkaSubscriber(brokers, "shipping.next", logger); check(err)
-		router.AddConsumerHandler("next-service", "labels", labels, func(msg *message.Message) error {
+	r.insert(beforeRun, `router.AddConsumerHandler("next-service", "labels", sub, func(msg *message.Message) error {
 			_, err := outside.Exec(context.Background(), "insert into message values ($1, $2) on conflict do nothing", msg.UUID, msg.Metadata.Get("order_id"))
 			return err
 		})`)
 
 	r.payload = func(order string) string { return fmt.Sprintf(`{"Address": %q}`, order) }
 	r.promised = map[string]int{"label": once, "message": once}
-	r.isProtected, r.isInProduction = true, true
+	r.isProtected, r.isInProduction, r.hasPubSub = true, true, true
 }

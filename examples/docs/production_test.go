@@ -54,7 +54,7 @@ func TestProduction(t *testing.T) {
 func TestProductionWithASecondHandler(t *testing.T) {
 	t.Parallel()
 	s := inProduction(t)
-	s.insert(beforeRun, s.block(`idem.Install(router, "count-orders")`))
+	s.addHandler("count-orders", s.block(`"count-orders", "orders", parking.Wrap(sub)`))
 	process := s.build().start(s.env)
 
 	s.sendOrders("O-1", "O-2", "O-1", "O-3")
@@ -64,12 +64,13 @@ func TestProductionWithASecondHandler(t *testing.T) {
 }
 
 // inProduction returns a service that has followed the installation guide and then taken the production example's setup.
-func inProduction(t *testing.T) *service {
+func inProduction(t *testing.T) *reader {
 	t.Helper()
 	r := newShipping(t)
 	r.install()
 	r.goToProduction()
-	return r.service
+	r.insert(beforeRun, "defer pub.Close()")
+	return r
 }
 
 func (s *service) sendOrders(orders ...string) {

@@ -17,61 +17,53 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
-func TestRabbitMQLosesNoEventInACrash(t *testing.T) {
+func TestExistingQuorumQueueSurvivesACrash(t *testing.T) {
 	t.Parallel()
-	url, topic := servers.Address(t, servers.RabbitMQ), "orders-"+watermill.NewShortUUID()
-	t.Cleanup(func() { brokertest.DeleteQueues(t, topic, topic+".dead") })
+	topic := "orders-" + watermill.NewShortUUID()
+	t.Cleanup(func() { brokertest.DeleteQueues(t, topic) })
 	s := brokertest.NewService(t, 2)
-	publisher, subscriber, err := connectRabbitMQ(url, topic, s.Logger)
+	config := amqp.NewDurableQueueConfig(servers.Address(t, servers.RabbitMQ))
+	config.Queue.Arguments = amqp091.Table{"x-queue-type": "quorum", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": topic + ".dead"}
+	publisher, subscriber, err := connectExisting(config, s.Logger)
 	require.NoError(t, err)
+	require.NoError(t, subscriber.(message.SubscribeInitializer).SubscribeInitialize(topic))
 	require.NoError(t, publisher.Publish(topic, message.NewMessage("1", []byte("O-1"))))
-	crashUntilDeadLetter(t, topic, topic+".dead")
-	require.NoError(t, publisher.Publish(topic, message.NewMessage("2", []byte("O-2"))))
 	crash(t, topic)
 
 	s.Handle("label", topic, subscriber)
 	s.Start(publisher, topic+".dead")
 
-	require.Equal(t, []string{"O-2"}, s.Await("label", 1))
-
-	brokertest.LookOften(t, topic+".dead")
-	config := amqp.NewDurableQueueConfig(url)
-	config.Marshaler = amqpmessage.Marshaler{}
-	deadLetters, err := amqp.NewSubscriber(forDeadLetters(config), s.Logger)
-	require.NoError(t, err)
-	startReplay(t, deadLetters, topic+".dead", topic, publisher)
-
-	require.Equal(t, []string{"O-2", "O-1"}, s.Await("label", 2))
-}
-
-func TestRabbitMQStartsOnNewAndExistingQueues(t *testing.T) {
-	t.Parallel()
-	url := servers.Address(t, servers.RabbitMQ)
-	brokertest.CheckConsumerTimeout(t, func(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
-		return connectRabbitMQ(url, topic, logger)
-	})
+	require.Equal(t, []string{"O-1"}, s.Await("label", 1))
 }
 
 func TestRabbitMQHandlersHaveTheirOwnEventsAndDeadLetters(t *testing.T) {
 	t.Parallel()
-	url, id := servers.Address(t, servers.RabbitMQ), watermill.NewShortUUID()
+	id := watermill.NewShortUUID()
 	topic, label, mail := "orders-"+id, "label-"+id, "mail-"+id
-	s := brokertest.NewService(t, 3)
-	require.NoError(t, declareQueue(configFor(url, mail), topic), "one of the two queues exists already")
-	for _, handler := range []string{label, mail} {
-		t.Cleanup(func() { brokertest.DeleteQueues(t, topic+"_"+handler, handler+".dead_"+handler) })
-		config, err := declareQueues(url, topic, handler)
+	connect := func() (message.Publisher, message.Subscriber) {
+		pub, sub, err := amqpmessage.NewPubSub(amqpmessage.Config{URL: servers.Address(t, servers.RabbitMQ)})
 		require.NoError(t, err)
-		subscriber, err := amqp.NewSubscriber(config, s.Logger)
-		require.NoError(t, err)
-		s.Handle(handler, topic, subscriber)
+		return pub, sub
 	}
-	publisher, err := amqpmessage.NewPublisher(configFor(url, ""))
-	require.NoError(t, err)
-	require.NoError(t, publisher.Publish(topic, message.NewMessage("1", []byte("O-1"))))
+	start := func(t *testing.T) (*brokertest.Service, message.Publisher) {
+		s := brokertest.NewService(t, 5)
+		pub, sub := connect()
+		s.Handle(label, topic, sub)
+		s.Handle(mail, topic, sub)
+		s.Start(pub, mail+".dead")
+		return s, pub
+	}
+	for _, handler := range []string{label, mail} {
+		t.Cleanup(func() { brokertest.DeleteHandlerQueues(t, topic, handler) })
+	}
+	t.Run("FirstDeployment", func(t *testing.T) { start(t) })
+
+	producer, deadLetters := connect()
+	t.Cleanup(func() { require.NoError(t, producer.Close()) })
+	require.NoError(t, producer.Publish(topic, message.NewMessage("1", []byte("O-1"))))
 	crashUntilDeadLetter(t, topic+"_"+label, label+".dead_"+label)
 
-	s.Start(publisher, mail+".dead")
+	s, publisher := start(t)
 	for _, order := range []string{"O-2", "O-2", brokertest.Broken, "O-3"} {
 		require.NoError(t, publisher.Publish(topic, message.NewMessage(order, []byte(order))))
 	}
@@ -83,8 +75,6 @@ func TestRabbitMQHandlersHaveTheirOwnEventsAndDeadLetters(t *testing.T) {
 	require.Equal(t, 1, brokertest.ReadyInQueue(t, label+".dead_"+label))
 
 	brokertest.LookOften(t, label+".dead_"+label)
-	deadLetters, err := amqp.NewSubscriber(forDeadLetters(configFor(url, label)), s.Logger)
-	require.NoError(t, err)
 	startReplay(t, deadLetters, label+".dead", topic, publisher)
 
 	require.Equal(t, []string{"O-2", "O-3", "O-1"}, s.Await(label, 3))

@@ -29,7 +29,8 @@ type page struct {
 	follow func()
 }
 
-// growShipping grows the service in testdata/shipping, which has the settings of the page on Kafka from the start.
+// growShipping grows the service in testdata/shipping, whose own subscribers have safe settings from the start. It moves
+// to NewPubSub, and later back to a subscriber of its own.
 func growShipping(t *testing.T) {
 	t.Parallel()
 	r := newShipping(t)
@@ -62,7 +63,7 @@ type reader struct {
 	// payload returns the payload of a good event.
 	payload func(order string) string
 
-	isProtected, isInProduction, isParallel bool
+	isProtected, isInProduction, isParallel, hasPubSub bool
 }
 
 func newReader(t *testing.T, folder string) *reader {
@@ -83,7 +84,6 @@ func newShipping(t *testing.T) *reader {
 	t.Helper()
 	r := newReader(t, "shipping")
 	r.exec(readFile(t, "testdata/shipping/schema.sql"))
-	r.code += r.block("func newKafkaSubscriber")
 	r.promised = map[string]int{"cache cleared": twice}
 	return r
 }
@@ -105,24 +105,42 @@ func (r *reader) install() {
 	r.isProtected, r.promised["label"] = true, once
 }
 
+// goToProduction follows the page on moving. The handler's consumer group already has the name of its subscriber ID.
 func (r *reader) goToProduction() {
 	r.useMigrations()
-	r.insert(beforeNew, r.block("metrics.New"))
-	r.options += r.block("m.Observe")
-	r.replace(`router.AddConsumerHandler("create-label"`, r.block("parking.Wrap(subscriber, byOrder)"))
+	options := r.excerpt("docs/guides/production.md", "WithOrderingKey")
+	r.options += strings.Join(regexp.MustCompile(`idempotency\.With(Order|Ret|Out|Pause).*\n`).FindAllString(options, -1), "")
 	r.code = strings.Replace(r.code, ", idempotency.WithRetries(0)", "", 1)
-	r.insert(beforeRun, r.block("http.NewServeMux"))
-	r.isInProduction = true
+
+	r.replace("pub, err := ", r.excerpt("docs/guides/kafka.md", "NewPubSub"))
+	r.replace("subscriber, err := ", "")
+	r.replace(`router.AddConsumerHandler("create-label"`, r.block(`"create-label", "orders", parking.Wrap(sub), handle)`))
+
+	r.insert(beforeRun, r.block("prometheus.MustRegister(metrics.For(idem))"))
+	example := readFile(r.t, productionExample)
+	r.insert(beforeRun, regexp.MustCompile(`(?s)mux := .*ListenAndServe.*?\n`).FindString(example))
+	r.insert("server := ", r.block("idem.Health()"))
+	r.isInProduction, r.hasPubSub = true, true
 }
 
 func (r *reader) useMigrations() {
 	r.migrate()
 	r.replace("store, err := ", r.block("postgres.New"))
-	r.code = strings.Replace(r.code, "outbox.OpenPublisher", "outbox.NewPublisher", 1)
+}
+
+// addHandler adds a page's handler as the guide on handlers says. Without NewPubSub, it needs a subscriber of its own.
+func (r *reader) addHandler(name, code string) {
+	if !r.hasPubSub {
+		code = fmt.Sprintf("{ sub, err := newKafkaSubscriber(brokers, %q, logger); check(err)\n%s }", "shipping."+name, code)
+	}
+	if !strings.Contains(r.code, "idem.Install(router)") && !strings.Contains(code, "Install(") {
+		code += fmt.Sprintf("\nidem.Install(router, %q)", name)
+	}
+	r.insert(beforeRun, code)
 }
 
 func (r *reader) addOutbox() {
-	r.insert(beforeHandlers, r.block("outbox.OpenPublisher", "publisher.Start(ctx, router)"))
+	r.insert(beforeHandlers, r.excerpt("docs/guides/outbox.md", "outbox.Open("))
 	r.code += r.block("func announce(")
 	r.insert(beforeEndOfHandler, `if err := announce(publisher, msg); err != nil { return err }`)
 	// The next service skips only redeliveries, so it would notice the message of a failed attempt.
@@ -151,17 +169,20 @@ func (r *reader) addEmails() {
 	r.insert(beforeEndOfHandler, `for _, user := range []string{"email to buyer", "email to seller"} {
 			if err := notify(msg.Context(), publisher, Notice{user, labelID}); err != nil { return err }
 		}`)
-	r.insert(beforeRun, r.block(`"send-notice"`))
+	r.addHandler("send-notice", r.block(`"send-notice"`))
 	r.promised["email to buyer"], r.promised["email to seller"] = once, once
 }
 
 func (r *reader) addBatches() {
-	r.insert(beforeRun, r.block("AddOrderedBatchHandler"))
+	r.addHandler("count-views", r.block("AddOrderedBatchHandler"))
 	r.promised["view"] = once
 }
 
+// processInParallel takes the first handler off NewPubSub again, and keeps its consumer group.
 func (r *reader) processInParallel() {
-	r.replace("subscriber, err := newKafkaSubscriber", r.block("subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{"))
+	parallel := r.block("subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{")
+	r.insert(`router.AddConsumerHandler("create-label"`, strings.Replace(parallel, `"shipping"`, `"shipping.create-label"`, 1))
+	r.code = strings.Replace(r.code, "parking.Wrap(sub), handle", "parking.Wrap(subscriber), handle", 1)
 	r.isParallel = true
 }
 
@@ -192,8 +213,7 @@ func (r *reader) takeOff() {
 
 	r.replace("if err := pay(", `if _, err := captureAtProvider(msg.Context(), "payment.capture/"+order, Payment{}); err != nil { return err }`)
 	r.code = regexp.MustCompile(`idem\.Install\(router(, "make-label")?\)`).ReplaceAllString(r.code, "")
-	r.replace("byOrder := ", "")
-	r.code = strings.Replace(r.code, "parking.Wrap(subscriber, byOrder)", "subscriber", 1)
+	r.code = strings.Replace(r.code, "parking.Wrap(subscriber)", "subscriber", 1)
 	r.isProtected = false
 	maps.Copy(r.promised, map[string]int{"label": twice, "message": twice, "charge": twice, "email to buyer": twice, "email to seller": twice})
 	delete(r.promised, "payment")

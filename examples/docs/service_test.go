@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -25,7 +26,6 @@ import (
 // These are the beginnings of the lines in the service before which the code of pages goes.
 const (
 	beforeOtherMiddleware = "router.AddMiddleware(poisonQueue)"
-	beforeNew             = "idem, err := "
 	beforeRepositories    = "db := "
 	beforeHandlers        = "handle := "
 	beforeEndOfHandler    = "return misbehave("
@@ -39,7 +39,7 @@ var (
 	topics = []string{"orders", "prices", "labels", "notices", "views"}
 
 	// mayFail matches a statement whose error a page leaves to the reader.
-	mayFail = regexp.MustCompile(`(?m)^\w+, err := .*(\n\t.*)*(\n\}.*)?`)
+	mayFail = regexp.MustCompile(`(?m)^(\w+, )+err := .*(\n\t.*)*(\n\}.*)?`)
 )
 
 // service is a program that a test edits as a reader of the manual would.
@@ -83,6 +83,15 @@ func (s *service) block(texts ...string) string {
 	return mayFail.ReplaceAllString(manualtest.Block(s.t, "go", texts...), "$0\ncheck(err)")
 }
 
+// excerpt is like block, for code that several pages show.
+func (s *service) excerpt(page, text string) string {
+	s.t.Helper()
+	blocks := manualtest.Blocks(s.t, "go", text)
+	at := slices.IndexFunc(blocks, func(block manualtest.CodeBlock) bool { return block.Page == page })
+	require.GreaterOrEqual(s.t, at, 0, "%s has no code with %q", page, text)
+	return mayFail.ReplaceAllString(blocks[at].Code, "$0\ncheck(err)")
+}
+
 func (s *service) insert(before, code string) {
 	s.t.Helper()
 	s.replace(before, code+"\n"+s.line(before))
@@ -112,7 +121,7 @@ func (s *service) build() program {
 	return build(s.t, strings.NewReplacer(own...).Replace(code))
 }
 
-// migrate runs the commands of the production checklist in a project that has one migration.
+// migrate runs the manual's commands in a project that has one migration.
 func (s *service) migrate() {
 	s.t.Helper()
 	path := []string{filepath.Dir(commandtest.Build(s.t).Program), filepath.Dir(tooltest.GolangMigrate(s.t, "postgres")), os.Getenv("PATH")}

@@ -4,28 +4,31 @@ package docs
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 
+	"github.com/IBM/sarama"
 	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/fx"
-	"go.uber.org/fx/fxtest"
 	gormpostgres "gorm.io/driver/postgres"
 	"gorm.io/gorm"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/kafkamessage"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -36,18 +39,19 @@ const labelTable, countLabels = "create table label (order_id text)", "select co
 func TestOutboxForwardsTheMessagesOfAHandler(t *testing.T) {
 	t.Parallel()
 	pool, broker := newPool(t, labelTable), gochannel.NewGoChannel(gochannel.Config{Persistent: true}, nil)
-	db := stdlib.OpenDBFromPool(pool)
-	defer func() { require.NoError(t, db.Close()) }()
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	require.NoError(t, broker.Publish("orders", message.NewMessage("1", []byte("O-104"))))
-	publisher, err := outbox.OpenPublisher(ctx, db, broker)
+	store, err := postgres.Open(ctx, pool)
+	require.NoError(t, err)
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix("shipping."))
+	require.NoError(t, err)
+	publisher, err := outbox.Open(ctx, idem, broker)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, publisher.Shutdown()) }()
 	router := newPlainRouter(t)
-	repositories, err := protect(ctx, router, pool, "create-label")
-	require.NoError(t, err)
-	save := failOnce(repositories)
+	idem.Install(router, "create-label")
+	save := failOnce(store.DB())
 	router.AddConsumerHandler("create-label", "orders", broker, func(msg *message.Message) error {
 		return errors.Join(announce(publisher, msg), save(msg))
 	})
@@ -57,52 +61,38 @@ func TestOutboxForwardsTheMessagesOfAHandler(t *testing.T) {
 		stop()
 		return nil
 	})
-	publisher.Start(ctx, router)
 
 	require.NoError(t, router.Run(ctx))
 
 	require.Equal(t, "1", labels)
 }
 
-func TestHTTPHandlerPublishesWithItsOwnTransaction(t *testing.T) {
-	t.Parallel()
-	pool := newPool(t, "create table orders (id text unique deferrable initially deferred)")
-	broker := gochannel.NewGoChannel(gochannel.Config{}, nil)
-	messages, err := broker.Subscribe(t.Context(), "orders")
-	require.NoError(t, err)
-	db := stdlib.OpenDBFromPool(pool)
-	defer func() { require.NoError(t, db.Close()) }()
-	publisher, err := outbox.OpenPublisher(t.Context(), db, broker)
-	require.NoError(t, err)
-	defer func() { require.NoError(t, publisher.Shutdown()) }()
-
-	require.NoError(t, placeOrder(t.Context(), pool, publisher, "O-104"))
-	require.Error(t, placeOrder(t.Context(), pool, publisher, "O-104"), "the commit fails after the message was published")
-
-	require.Equal(t, "1", query(t, pool, "select count(*)::text from idempotency_outbox"))
-	publisher.Start(t.Context(), nil)
-	placed := await.Receive(t, messages)
-	placed.Ack()
-	require.Equal(t, "O-104", string(placed.Payload))
-}
-
-func TestOutboxJoinsATransactionOfGORM(t *testing.T) {
+func TestHTTPHandlerPublishesInATransactionOfGORM(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, "create table orders (id text unique initially deferred, event_id text, status text, version int)")
-	db := stdlib.OpenDBFromPool(pool)
-	defer func() { require.NoError(t, db.Close()) }()
-	store, err := sqlstore.Open(t.Context(), db, sqlstore.PostgreSQL())
+	store, err := sqlstore.Open(t.Context(), openDB(t, pool), sqlstore.PostgreSQL())
 	require.NoError(t, err)
 	orm, err := gorm.Open(gormpostgres.New(gormpostgres.Config{Conn: store.DB()}))
 	require.NoError(t, err)
-	publisher, err := outbox.OpenPublisher(t.Context(), db, gochannel.NewGoChannel(gochannel.Config{}, nil))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix("shipping."), idempotency.WithOrderingKey("order_id"))
+	require.NoError(t, err)
+	broker := idempotencytest.NewBroker(t, store)
+	publisher, err := outbox.Open(t.Context(), idem, broker)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, publisher.Shutdown()) }()
+	router := newPlainRouter(t)
+	idem.Install(router)
+	router.AddConsumerHandler("create-label", "orders", broker, func(*message.Message) error { return nil })
+	broker.Start(router)
 
-	require.NoError(t, placeOrderWithGORM(t.Context(), orm, publisher, "O-104"))
-	require.Error(t, placeOrderWithGORM(t.Context(), orm, publisher, "O-104"), "the commit fails after the message was published")
+	require.NoError(t, placeOrder(t.Context(), orm, publisher, "O-104"))
+	require.Error(t, placeOrder(t.Context(), orm, publisher, "O-104"), "the commit fails after the message was published")
 
-	require.Equal(t, "1", query(t, pool, "select count(*)::text from idempotency_outbox"))
+	broker.Wait()
+	placed := broker.Published("orders")
+	require.Len(t, placed, 1)
+	require.Equal(t, "O-104", string(placed[0].Payload))
+	require.Equal(t, "O-104", placed[0].Metadata.Get("order_id"))
 }
 
 func TestSharedRepositoryClearsItsCacheAfterTheCommit(t *testing.T) {
@@ -125,22 +115,6 @@ func TestSharedRepositoryClearsItsCacheAfterTheCommit(t *testing.T) {
 	cache.Store("A", 2)
 	require.NoError(t, setPrice(t.Context(), store.DB(), &cache, "A", 3))
 	require.False(t, isCached(), "as for an HTTP handler")
-}
-
-func TestFxGivesRepositoriesTheTransaction(t *testing.T) {
-	t.Parallel()
-	pool, broker := newPool(t, labelTable), newBlockingBroker()
-	app := fxtest.New(t, idempotencyModule,
-		fx.Supply(pool),
-		fx.Provide(func() watermill.LoggerAdapter { return watermill.NopLogger{} }),
-		fx.Invoke(func(router *message.Router, db postgres.Pool) {
-			router.AddConsumerHandler("added-later", "orders", broker, failOnce(db))
-		}))
-	defer app.RequireStart().RequireStop()
-
-	publishTwice(t, broker)
-
-	require.Equal(t, "1", query(t, pool, countLabels))
 }
 
 func TestShutdownCommitsOnlyHandlersThatSucceed(t *testing.T) {
@@ -244,7 +218,7 @@ func TestKafkaPositionIdentifiesRecords(t *testing.T) {
 	t.Parallel()
 	brokers, topic := strings.Split(servers.Address(t, servers.Kafka), ","), "orders-"+watermill.NewShortUUID()
 	brokertest.AwaitKafkaTopic(t, topic)
-	publisher, err := newKafkaPublisher(brokers, nil)
+	publisher, _, err := kafkamessage.NewPubSub(kafkamessage.Config{Brokers: brokers})
 	require.NoError(t, err)
 	require.NoError(t, errors.Join(publisher.Publish(topic, message.NewMessage("", nil), message.NewMessage("", nil)), publisher.Close()))
 	store, err := postgres.Open(t.Context(), newPool(t, labelTable))
@@ -255,7 +229,7 @@ func TestKafkaPositionIdentifiesRecords(t *testing.T) {
 		idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(""), idempotency.WithKey(kafkaPosition),
 			idempotency.WithObservers(func(_ context.Context, r idempotency.Result) { outcomes <- r.Outcome }))
 		require.NoError(t, err)
-		subscriber, err := newKafkaSubscriber(brokers, topic+want.String(), nil)
+		subscriber, err := newKafkaSubscriber(brokers, topic+want.String())
 		require.NoError(t, err)
 		router := newPlainRouter(t)
 		idem.Install(router)
@@ -265,6 +239,20 @@ func TestKafkaPositionIdentifiesRecords(t *testing.T) {
 		require.Equal(t, []idempotency.Outcome{want, want}, []idempotency.Outcome{await.Receive(t, outcomes), await.Receive(t, outcomes)})
 		require.NoError(t, router.Close())
 	}
+}
+
+// newKafkaSubscriber returns Watermill's own subscriber, as an existing service has it.
+func newKafkaSubscriber(brokers []string, group string) (*kafka.Subscriber, error) {
+	config := kafka.DefaultSaramaSubscriberConfig()
+	config.Version, config.Consumer.Offsets.Initial = sarama.V2_8_0_0, sarama.OffsetOldest
+	return kafka.NewSubscriber(kafka.SubscriberConfig{Brokers: brokers, ConsumerGroup: group, OverwriteSaramaConfig: config}, nil)
+}
+
+func openDB(t *testing.T, pool *pgxpool.Pool) *sql.DB {
+	t.Helper()
+	db := stdlib.OpenDBFromPool(pool)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	return db
 }
 
 // failOnce returns a handler whose first attempt fails after its write, which therefore must be rolled back.

@@ -11,13 +11,16 @@ import (
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/kafkamessage"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -37,9 +40,7 @@ func TestGracefulShutdownOnKafka(t *testing.T) {
 	brokertest.AwaitKafkaTopic(t, topic+".dead")
 
 	testGracefulShutdown(t, topic, func() bus {
-		publisher, err := newKafkaPublisher(brokers, nil)
-		require.NoError(t, err)
-		subscriber, err := newKafkaSubscriber(brokers, topic, nil)
+		publisher, subscriber, err := kafkamessage.NewPubSub(kafkamessage.Config{Brokers: brokers})
 		require.NoError(t, err)
 		return bus{publisher, subscriber}
 	})
@@ -50,9 +51,12 @@ func TestGracefulShutdownOnRabbitMQ(t *testing.T) {
 	t.Cleanup(func() { brokertest.DeleteQueues(t, topic, topic+".dead") })
 
 	testGracefulShutdown(t, topic, func() bus {
-		publisher, subscriber, err := connectRabbitMQ(servers.Address(t, servers.RabbitMQ), topic, watermill.NopLogger{})
+		config := amqp.NewDurableQueueConfig(servers.Address(t, servers.RabbitMQ))
+		publisher, subscriber, err := connectExisting(config, watermill.NopLogger{})
 		require.NoError(t, err)
-		require.NoError(t, subscriber.(message.SubscribeInitializer).SubscribeInitialize(topic))
+		for _, queue := range []string{topic, topic + ".dead"} {
+			require.NoError(t, subscriber.(message.SubscribeInitializer).SubscribeInitialize(queue))
+		}
 		return bus{publisher, subscriber}
 	})
 }
@@ -70,7 +74,13 @@ func testGracefulShutdown(t *testing.T, topic string, connect func() bus) {
 
 	deploy := func(isInterrupted bool) (terminate func()) {
 		remote, local := connect(), newBlockingBroker()
-		addHandlers = func(ctx context.Context, router *message.Router, subscriber message.Subscriber, publisher message.Publisher, db postgres.Pool) {
+		ownPool := pgtest.Open(t, pool.Config())
+		store, err := postgres.Open(t.Context(), ownPool)
+		require.NoError(t, err)
+		idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(topic+"."))
+		require.NoError(t, err)
+
+		addHandlers = func(ctx context.Context, router *message.Router, subscriber message.Subscriber, publisher message.Publisher) {
 			downstream := watchedSubscriber{local, make(chan struct{})}
 			router.AddConsumerHandler("print-label", "labels", downstream, func(msg *message.Message) error {
 				printed <- msg.UUID
@@ -87,16 +97,15 @@ func testGracefulShutdown(t *testing.T, topic string, connect func() bus) {
 					remote.Publish(topic+".dead", message.NewMessage("direct", nil)),
 					publisher.Publish("labels", message.NewMessageWithContext(msg.Context(), "from the outbox", nil)),
 				)
-				return []*message.Message{message.NewMessage("returned", nil)}, saveLabel(db, msg)
+				return []*message.Message{message.NewMessage("returned", nil)}, saveLabel(store.DB(), msg)
 			})
 		}
 		if isInterrupted {
 			require.NoError(t, remote.Publish(topic, message.NewMessage("1", []byte("O-104"))))
 		}
 
-		ownPool := pgtest.Open(t, pool.Config())
 		stopped := make(chan error, 1)
-		go func() { stopped <- serveUntilSignal(ownPool, remote, local) }()
+		go func() { stopped <- serveUntilSignal(ownPool, idem, local, remote) }()
 		return func() {
 			require.NoError(t, self.Signal(syscall.SIGTERM))
 			require.NoError(t, await.Receive(t, stopped))

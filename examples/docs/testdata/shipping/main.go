@@ -13,7 +13,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/IBM/sarama"
 	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -31,11 +33,11 @@ func main() {
 	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
 	check(err)
 	defer pool.Close()
-	brokerPublisher, err := newKafkaPublisher(brokers, logger)
+	pub, err := newKafkaPublisher(brokers, logger)
 	check(err)
 	router, err := message.NewRouter(message.RouterConfig{}, logger)
 	check(err)
-	poisonQueue, err := middleware.PoisonQueue(deadLetterRecorder{brokerPublisher}, "orders.dead")
+	poisonQueue, err := middleware.PoisonQueue(deadLetterRecorder{pub}, "orders.dead")
 	check(err)
 	router.AddMiddleware(poisonQueue)
 	router.AddMiddleware(middleware.Retry{MaxRetries: 1, InitialInterval: time.Millisecond}.Middleware)
@@ -50,7 +52,7 @@ func main() {
 		}
 		return misbehave(msg)
 	}
-	subscriber, err := newKafkaSubscriber(brokers, "shipping", logger)
+	subscriber, err := newKafkaSubscriber(brokers, "shipping.create-label", logger)
 	check(err)
 	router.AddConsumerHandler("create-label", "orders", subscriber, handle)
 
@@ -62,6 +64,19 @@ func main() {
 	})
 
 	check(router.Run(ctx))
+}
+
+func newKafkaSubscriber(brokers []string, group string, logger watermill.LoggerAdapter) (*kafka.Subscriber, error) {
+	config := kafka.DefaultSaramaSubscriberConfig()
+	config.Version, config.Consumer.Offsets.Initial = sarama.V2_8_0_0, sarama.OffsetOldest
+	config.Consumer.IsolationLevel = sarama.ReadCommitted
+	return kafka.NewSubscriber(kafka.SubscriberConfig{Brokers: brokers, ConsumerGroup: group, OverwriteSaramaConfig: config}, logger)
+}
+
+func newKafkaPublisher(brokers []string, logger watermill.LoggerAdapter) (message.Publisher, error) {
+	config := kafka.DefaultSaramaSyncPublisherConfig()
+	config.Version, config.Producer.RequiredAcks = sarama.V2_8_0_0, sarama.WaitForAll
+	return kafka.NewPublisher(kafka.PublisherConfig{Brokers: brokers, OverwriteSaramaConfig: config}, logger)
 }
 
 var attempted sync.Map

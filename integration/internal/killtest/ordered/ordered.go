@@ -46,7 +46,7 @@ type Consumer struct {
 	Brokers  []string
 	// Topic also names the consumer group.
 	Topic string
-	// HasDefaults uses the settings of docs/guides/kafka.md. Only a test that kills consumers needs shorter sessions.
+	// HasDefaults uses the settings of docs/guides/kafka-existing.md. Only a test that kills consumers needs shorter sessions.
 	HasDefaults bool
 }
 
