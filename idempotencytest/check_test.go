@@ -30,6 +30,8 @@ func TestRunChecksTheResultOfTheProductionSetup(t *testing.T) {
 		idem := newMiddleware(t, store)
 		publisher, err := outbox.Open(t.Context(), idem, s.Broker)
 		require.NoError(t, err)
+		_, err = outbox.Open(t.Context(), idem, s.Broker)
+		require.NoError(t, err, "two modules may share one broker")
 
 		router := message.NewDefaultRouter(nil)
 		idem.Install(router)

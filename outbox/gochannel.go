@@ -59,8 +59,7 @@ func (g *goChannelGuard) guard(topic string, publish func() error) error {
 		readers[i] = svc.Readers.Snapshot(topic)
 	}
 
-	isAbandoned := slices.ContainsFunc(readers, service.Snapshot.IsAbandoned)
-	if isAbandoned || slices.ContainsFunc(readers, service.Snapshot.HasStopped) {
+	if slices.ContainsFunc(readers, service.Snapshot.HasStopped) {
 		return errNoReader
 	}
 	if g.opened != nil && g.awaitsReader(topic, readers[0]) {
@@ -78,15 +77,15 @@ func (g *goChannelGuard) guard(topic string, publish func() error) error {
 	return nil
 }
 
-// awaitsReader reports whether a topic's messages should wait for a handler that has yet to
-// subscribe.
+// awaitsReader reports whether a topic's messages should wait for a handler that has stopped, or has
+// yet to subscribe.
 func (g *goChannelGuard) awaitsReader(topic string, readers service.Snapshot) bool {
-	isRead := readers.WasRead || compat.GoChannelKeeps(g.broker, topic)
+	isRead := readers.HasHandlers() || compat.GoChannelKeeps(g.broker, topic)
 	switch {
 	case isRead && !readers.IsStarting:
 		g.waitingSince.Delete(topic)
 		return false
-	case !isRead && readers.IsStarting:
+	case !isRead && (readers.WasRead || readers.IsStarting):
 		return true
 	}
 

@@ -116,7 +116,34 @@ func TestMessagesWaitForAStoppedHandler(t *testing.T) {
 		require.NoError(t, s.request(t, s.Outbox, "labels", "1"))
 		pass(2 * outbox.LogAfter)
 
-		require.Equal(t, 1, s.waiting(t))
+		// Whoever calls Start decides when forwarding is safe.
+		require.Equal(t, usesOpen, s.waiting(t) == 1)
+	})
+}
+
+func TestStoppedHandlerDoesNotBlockAnotherSubscriber(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, channel := setup(t), newGoChannel(t)
+		idem := s.middleware(t, prefix("shipping."))
+		router := idleRouter(t, idem, "ship")
+		s.mustOpen(t, idem, channel)
+
+		// This handler's channel closes before the router cancels its context.
+		closing := gochannel.NewGoChannel(gochannel.Config{}, nil)
+		_, handler := addReader(router, closing, "labels")
+		labels, err := channel.Subscribe(t.Context(), "labels")
+		require.NoError(t, err)
+		run(t, router)
+
+		require.NoError(t, closing.Close())
+		await.Receive(t, handler.Stopped())
+		pass(0)
+		require.NoError(t, s.request(t, s.Outbox, "labels", "1"))
+		await.Receive(t, labels).Ack()
+		pass(3 * time.Second)
+
+		require.Zero(t, s.waiting(t))
 	})
 }
 

@@ -127,7 +127,7 @@ func (s *start) isTwinOf(other *start) bool {
 	// WithOwner is also how a process without a middleware names itself, and that may have two
 	// brokers.
 	if ownerA, ownerB := a.outbox.owner.declared, b.outbox.owner.declared; ownerA != nil && ownerB != nil {
-		return slices.Equal(*ownerA, *ownerB) && compat.AdapterOf(a.broker) == compat.AdapterOf(b.broker)
+		return slices.Equal(*ownerA, *ownerB) && !compat.AreDifferentBrokers(a.broker, b.broker)
 	}
 
 	if reflect.TypeOf(a.broker) != reflect.TypeOf(b.broker) {

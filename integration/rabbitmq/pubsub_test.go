@@ -9,8 +9,11 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/jackc/pgx/v5"
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
@@ -21,6 +24,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
@@ -31,6 +35,7 @@ type pubSubService struct {
 	prefix, topic string
 	conn          *amqp091.Connection
 	store         *postgres.Store
+	idem          *idempotency.Middleware
 	router        *message.Router
 	pub           message.Publisher
 	sub           message.Subscriber
@@ -50,10 +55,11 @@ func newPubSubService(t *testing.T) *pubSubService {
 	t.Cleanup(func() {
 		channel, err := s.conn.Channel()
 		require.NoError(t, err)
-		id := s.prefix + "label"
-		for exchange, queue := range map[string]string{s.topic: s.topic + "_" + id, id + ".dead": id + ".dead_" + id} {
-			_, err := channel.QueueDelete(queue, false, false, false)
-			require.NoError(t, errors.Join(err, channel.ExchangeDelete(exchange, false, false)))
+		for _, id := range []string{s.prefix + "label", s.prefix + "bill"} {
+			for exchange, queue := range map[string]string{s.topic: s.topic + "_" + id, id + ".dead": id + ".dead_" + id} {
+				_, err := channel.QueueDelete(queue, false, false, false)
+				require.NoError(t, errors.Join(err, channel.ExchangeDelete(exchange, false, false)))
+			}
 		}
 		require.NoError(t, s.conn.Close())
 	})
@@ -70,7 +76,7 @@ func (s *pubSubService) deploy() {
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() { require.NoError(s.t, pub.Close()) })
 
-	s.router, s.pub, s.sub = message.NewDefaultRouter(nil), pub, parking.Wrap(sub)
+	s.idem, s.router, s.pub, s.sub = idem, message.NewDefaultRouter(nil), pub, parking.Wrap(sub)
 	idem.Install(s.router)
 }
 
@@ -153,4 +159,47 @@ func TestNewPubSubFormsBatchesBeyondThePoolsSize(t *testing.T) {
 
 	await.Value(t, events, total.Load)
 	require.Greater(t, largest.Load(), int64(6))
+}
+
+// slowToSubscribe takes longer than the outbox needs to try a message again.
+type slowToSubscribe struct{ message.Subscriber }
+
+func (s slowToSubscribe) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
+	messages, err := s.Subscriber.Subscribe(ctx, topic)
+	<-time.After(1200 * time.Millisecond)
+	return messages, err
+}
+
+func TestOutboxBacklogReachesEveryQueueOfAFirstStart(t *testing.T) {
+	t.Parallel()
+	s := newPubSubService(t)
+	publisher, err := outbox.Open(t.Context(), s.idem, s.pub)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, publisher.Shutdown()) })
+	require.NoError(t, pgx.BeginFunc(t.Context(), s.store.DB(), func(tx pgx.Tx) error {
+		return publisher.Publish(s.topic, message.NewMessageWithContext(outbox.InTx(t.Context(), tx), "1", nil))
+	}))
+
+	got := make(chan string, 2)
+	for _, name := range []string{"label", "bill"} {
+		s.router.AddConsumerHandler(name, s.topic, slowToSubscribe{s.sub}, func(*message.Message) error {
+			got <- name
+			return nil
+		})
+	}
+	s.run()
+
+	require.ElementsMatch(t, []string{"label", "bill"}, []string{await.Receive(t, got), await.Receive(t, got)})
+}
+
+func TestOneOwnerDoesNotExcuseTwoKindsOfBroker(t *testing.T) {
+	t.Parallel()
+	s := newPubSubService(t)
+	publisher, err := outbox.Open(t.Context(), s.idem, s.pub, outbox.WithOwner(s.prefix))
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, publisher.Shutdown()) })
+
+	_, err = outbox.Open(t.Context(), s.idem, gochannel.NewGoChannel(gochannel.Config{}, nil), outbox.WithOwner(s.prefix))
+
+	require.ErrorContains(t, err, "would be forwarded to two publishers")
 }

@@ -5,12 +5,13 @@ package testhook
 
 // Hook is embedded by the brokers of package idempotencytest. It adds no exported methods.
 type Hook struct {
-	cleanup func(fn func())
+	// A pointer keeps the broker comparable.
+	cleanup *func(fn func())
 }
 
 // New returns a Hook that registers functions with cleanup.
 func New(cleanup func(fn func())) Hook {
-	return Hook{cleanup: cleanup}
+	return Hook{cleanup: &cleanup}
 }
 
 func (h Hook) testHook() Hook {
@@ -21,6 +22,6 @@ func (h Hook) testHook() Hook {
 // [Hook].
 func OnStop(broker any, fn func()) {
 	if holder, ok := broker.(interface{ testHook() Hook }); ok {
-		holder.testHook().cleanup(fn)
+		(*holder.testHook().cleanup)(fn)
 	}
 }

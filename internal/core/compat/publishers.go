@@ -2,6 +2,7 @@ package compat
 
 import (
 	"reflect"
+	"regexp"
 	"strings"
 	"sync"
 
@@ -72,14 +73,27 @@ func unconfirmedAdvice(pub reflect.Value) string {
 	return ""
 }
 
-// AdapterOf returns the package of the first publisher inside pub's wrappers, or "" if that can't
-// be seen.
-func AdapterOf(pub message.Publisher) string {
+// AreDifferentBrokers reports whether two publishers are known to be for different kinds of broker.
+func AreDifferentBrokers(a, b message.Publisher) bool {
+	brokerA, brokerB := brokerOf(a), brokerOf(b)
+	return brokerA != "" && brokerB != "" && brokerA != brokerB
+}
+
+// adapterPackage matches the packages of Watermill's adapters and of ours, and captures the broker.
+var adapterPackage = regexp.MustCompile(`^github\.com/(?:ThreeDotsLabs/watermill(?:-|/pubsub/)([a-z]+)|watermill-idempotency/idempotency/(amqp)message)`)
+
+// brokerOf names the broker of the first publisher inside pub's wrappers, or returns "" if it's unknown.
+func brokerOf(pub message.Publisher) string {
 	inner := innermost(reflect.ValueOf(pub), 0)[0]
 	if !inner.IsValid() {
 		return ""
 	}
-	return inner.Type().PkgPath()
+
+	match := adapterPackage.FindStringSubmatch(inner.Type().PkgPath())
+	if match == nil {
+		return ""
+	}
+	return match[1] + match[2]
 }
 
 // innermost returns the publishers inside v that wrap no other, or else v itself. The zero Value
