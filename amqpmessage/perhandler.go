@@ -182,16 +182,13 @@ func (p *perHandler) admit(t topology, h contract.Protected) error {
 			"or to go ahead anyway, add %q to Config.StartAfresh", fault.ErrSetup, t.queue, t.topic, h.SubscriberID)
 	}
 
-	err := h.Admit(contract.Feed{
+	return h.Admit(contract.Feed{
 		Kind:        "queue",
 		NameFor:     func(subscriberID string) string { return p.queueName(t.topic, subscriberID) },
 		Exists:      func(queue string) (bool, error) { return queueExists(p.connection, queue) },
+		HowToKeep:   "to keep the old queue, name it in Config.Queues",
 		StartAfresh: p.config.StartAfresh,
 	})
-	if errors.Is(err, fault.ErrSetup) {
-		return fmt.Errorf("%w; to keep the old queue, name it in Config.Queues", err)
-	}
-	return err
 }
 
 // startLocked calls run in the background, with a context that Close cancels too.

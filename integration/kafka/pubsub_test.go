@@ -16,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
@@ -31,6 +32,7 @@ type pubSubService struct {
 	store         *postgres.Store
 	prefix, topic string
 	startAfresh   []string
+	log           logtest.Log
 
 	// runs counts the calls of the handler, and deliveries the duplicates too.
 	runs, deliveries atomic.Int64
@@ -79,7 +81,7 @@ func (s *pubSubService) startWith(add func(*message.Router, message.Subscriber),
 	require.NoError(s, pub.Close())
 
 	idem, err := idempotency.New(s.store, append(options,
-		idempotency.WithSubscriberPrefix(s.prefix), idempotency.WithOrderingKey("order_id"), idempotency.WithLogger(watermill.NopLogger{}))...)
+		idempotency.WithSubscriberPrefix(s.prefix), idempotency.WithOrderingKey("order_id"), idempotency.WithLogger(s.log.Logger()))...)
 	require.NoError(s, err)
 	router := message.NewDefaultRouter(nil)
 	router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
@@ -192,4 +194,31 @@ func TestNewPubSubFillsBatchesOnASmallPool(t *testing.T) {
 
 	await.Value(t, 1000, s.runs.Load)
 	require.True(t, hasLargeBatch.Load())
+}
+
+func TestOrderingKeyParksRecordsThatHaveNoKey(t *testing.T) {
+	t.Parallel()
+	s := newPubSubService(t)
+	var records []*sarama.ProducerMessage
+	for _, id := range []string{"A1", "A2", "B1"} {
+		r := record(s.topic, id, "{}")
+		r.Key, r.Headers = nil, append(r.Headers, sarama.RecordHeader{Key: []byte("order_id"), Value: []byte(id[:1])})
+		records = append(records, r)
+	}
+	require.NoError(t, s.kafka.producer(t, func(*sarama.Config) {}).SendMessages(records))
+
+	stop, err := s.startWith(func(router *message.Router, sub message.Subscriber) {
+		router.AddConsumerHandler("label", s.topic, sub, func(msg *message.Message) error {
+			if s.runs.Add(1); msg.Metadata.Get("order_id") == "A" {
+				return idempotency.Permanent(io.ErrUnexpectedEOF)
+			}
+			return nil
+		})
+	})
+	require.NoError(t, err)
+	await.Value(t, 3, s.deliveries.Load)
+	stop()
+
+	require.EqualValues(t, 2, s.runs.Load())
+	require.Empty(t, s.log.With("unrelated events may wait"))
 }

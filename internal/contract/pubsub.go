@@ -48,6 +48,9 @@ type Feed struct {
 	// It's nil if a new feed starts out empty.
 	HasEventsBefore func(t time.Time) (bool, error)
 
+	// HowToKeep tells the user how a handler can go on where its old consumer group or queue is.
+	HowToKeep string
+
 	// StartAfresh is Config.StartAfresh.
 	StartAfresh []string
 }

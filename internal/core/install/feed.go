@@ -107,9 +107,9 @@ func (g *feedGuard) admitNew(ctx context.Context, feed contract.Feed, name strin
 	if feed.HasEventsBefore != nil {
 		harm = "read the topic from the beginning and could apply old events twice"
 	}
-	return fmt.Errorf("%w: handler %q would get the new %s %q, which would %s: %s; "+
-		"to go ahead anyway, add %q to Config.StartAfresh for one deployment",
-		fault.ErrSetup, g.handler, feed.Kind, name, harm, objection, g.id)
+	return fmt.Errorf("%w: handler %q would get the new %s %q, which would %s: %s; %s; "+
+		"if the handler really is new, or to go ahead anyway, add %q to Config.StartAfresh for one deployment",
+		fault.ErrSetup, g.handler, feed.Kind, name, harm, objection, feed.HowToKeep, g.id)
 }
 
 // findObjection returns the reason against a new feed along with the fix, or "" if there is none.

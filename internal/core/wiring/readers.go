@@ -58,7 +58,8 @@ func (r *reader) register() error {
 		return err
 	}
 
-	if i := slices.IndexFunc(readers.all, r.competesWith); i >= 0 {
+	isSuspect := func(other *reader) bool { return r.competesWith(other) || r.splitsStoresWith(other) }
+	if i := slices.IndexFunc(readers.all, isSuspect); i >= 0 {
 		r.logCompetitor(readers.all[i])
 	}
 	readers.all = append(readers.all, r)
@@ -91,7 +92,8 @@ func (r *reader) checkAgainst(other *reader) error {
 		return refusal("two handlers named %q have subscriber ID %q but read %s and %s, "+
 			"so each would skip the events that the other has processed; "+
 			"rename the newer handler, or give its middleware another WithSubscriberPrefix; "+
-			"if they're instances of one handler, give their subscribers the same %s",
+			"if they're instances of one handler, give their subscribers the same %s; "+
+			"to drain an old queue or group, keep the ID with WithSubscriberID, and pass two handler names to one Install call",
 			r.Name, r.SubscriberID, other.settings.Source.Name, source.Name, source.Setting)
 
 	default:
@@ -104,6 +106,13 @@ func (r *reader) checkAgainst(other *reader) error {
 // purpose, or are both unprotected.
 func (r *reader) competesWith(other *reader) bool {
 	return r.SubscriberID != other.SubscriberID && r.settings.Source.IsSame(other.settings.Source)
+}
+
+// splitsStoresWith reports whether r and other have different stores that each get some of the events.
+// Two stores may be on one database, so that's not certain to be a mistake.
+func (r *reader) splitsStoresWith(other *reader) bool {
+	hasOtherStore := r.storeIdentity != "" && other.storeIdentity != "" && r.storeIdentity != other.storeIdentity
+	return r.isProtected() && hasOtherStore && r.settings.Source.IsSame(other.settings.Source)
 }
 
 // skipsEventsOf reports whether r and other each get a copy of every event, and accidentally share
@@ -139,7 +148,7 @@ func (r *reader) checkPools(others []*reader) error {
 	return nil
 }
 
-// logCompetitor reports competing readers that may be correct, because one of them is unprotected or
+// logCompetitor reports competing readers that may be correct, as when one of them is unprotected or
 // wrapped.
 func (r *reader) logCompetitor(other *reader) {
 	const line = string(logs.CompetingHandlers) + "; if both handlers do the same work, keep only one; " +

@@ -116,7 +116,7 @@ func (r *reader) checkSettings() error {
 		errs = append(errs, refusal("every instance of handler %q receives each event, because %s, "+
 			"but only one of them would run it; if all of them should, exclude the handler with WithHandlers; "+
 			"otherwise, have the instances share a durable queue or consumer group, "+
-			"or call Install(router, %q) to protect the handler as it is", r.Name, ownQueue, r.Name))
+			"or to protect the handler as it is, call Install(router, %q) or have WithHandlers list the protected handlers", r.Name, ownQueue, r.Name))
 	}
 	return errors.Join(errs...)
 }
