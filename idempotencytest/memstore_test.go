@@ -43,7 +43,7 @@ func TestMemStore(t *testing.T) {
 		t.Parallel()
 		store, lost := idempotencytest.NewMemStore(), errors.New("unexpected EOF")
 		store.FailCommit(lost)
-		claim := idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}}
+		claim := idempotency.Claim{SubscriberID: "shipping", EventID: "1"}
 		tx, _, err := store.Claim(t.Context(), claim)
 		require.NoError(t, err)
 
@@ -59,7 +59,7 @@ func TestMemStore(t *testing.T) {
 		t.Parallel()
 		store := idempotencytest.NewMemStore()
 		call := func(name, key string) idempotency.CallIntent {
-			return idempotency.CallIntent{CallID: idempotency.CallID{Name: name, Key: key}}
+			return idempotency.CallIntent{Name: name, Key: key}
 		}
 		_, err := store.EndCall(t.Context(), call("capture", "1"), []byte(`{"charge":"ch_1"}`))
 		require.NoError(t, err)
@@ -80,10 +80,10 @@ func TestMemStoreListsNothingWithoutAPositiveLimit(t *testing.T) {
 
 	ctx := t.Context()
 	store := idempotencytest.NewMemStore()
-	tx, _, err := store.Claim(ctx, idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}})
+	tx, _, err := store.Claim(ctx, idempotency.Claim{SubscriberID: "shipping", EventID: "1"})
 	require.NoError(t, err)
 	require.NoError(t, tx.Commit(ctx, []*message.Message{message.NewMessage("2", nil)}))
-	_, err = store.BeginCall(ctx, idempotency.CallIntent{CallID: idempotency.CallID{Name: "capture", Key: "1"}})
+	_, err = store.BeginCall(ctx, idempotency.CallIntent{Name: "capture", Key: "1"})
 	require.NoError(t, err)
 	require.NoError(t, store.SaveFailure(ctx, idempotency.FailedEvent{}))
 

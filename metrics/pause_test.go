@@ -22,7 +22,7 @@ func TestPauseIsNotASubscriber(t *testing.T) {
 	store, err := postgres.Open(ctx, pgtest.Open(t, config))
 	require.NoError(t, err)
 	for _, id := range []string{"shipping", "views", "(paused) shipping", "(pausing) shipping"} {
-		tx, _, err := store.Claim(ctx, idempotency.Claim{Key: idempotency.Key{SubscriberID: id, EventID: "pause@0"}})
+		tx, _, err := store.Claim(ctx, idempotency.Claim{SubscriberID: id, EventID: "pause@0"})
 		require.NoError(t, err)
 		require.NoError(t, tx.Commit(ctx, nil))
 	}

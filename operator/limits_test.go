@@ -30,7 +30,7 @@ func (f *filler) Read(to []byte) (int, error) {
 func newStoreWithAFailure(t *testing.T) *idempotencytest.MemStore {
 	t.Helper()
 	store := idempotencytest.NewMemStore()
-	failed := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "ship", EventID: "1"}, Outcome: idempotency.Failed}
+	failed := idempotency.FailedEvent{SubscriberID: "ship", EventID: "1", Outcome: idempotency.Failed}
 	require.NoError(t, store.SaveFailure(t.Context(), failed))
 	return store
 }

@@ -83,7 +83,7 @@ type listed struct {
 // plus returns the table with count more messages of the given size.
 func (l listed) plus(count, size int) listed {
 	for range count {
-		l.entries = append(l.entries, dialect.Entry{RowID: dialect.RowID{Offset: int64(len(l.entries) + 1)}, Size: size})
+		l.entries = append(l.entries, dialect.Entry{Offset: int64(len(l.entries) + 1), Size: size})
 	}
 	return l
 }

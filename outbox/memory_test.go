@@ -39,7 +39,7 @@ func TestRunsCountBytes(t *testing.T) {
 func TestIndexCountsBytes(t *testing.T) {
 	t.Parallel()
 	x := index{scan: tableScan{last: 3}}
-	table := listed{entries: []dialect.Entry{{RowID: dialect.RowID{Offset: 1}, Size: 3 << 20}, {RowID: dialect.RowID{Offset: 2}, Size: 3 << 20}, {RowID: dialect.RowID{Offset: 3}, Size: 3 << 20}}}
+	table := listed{entries: []dialect.Entry{{Offset: 1, Size: 3 << 20}, {Offset: 2, Size: 3 << 20}, {Offset: 3, Size: 3 << 20}}}
 
 	s, err := x.readStep(t.Context(), table, nil, dialect.OffsetRange{})
 	require.NoError(t, err)

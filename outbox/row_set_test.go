@@ -41,7 +41,7 @@ func TestIndexAddsAMessageOnlyOnce(t *testing.T) {
 	idx := newIndex()
 
 	for _, stamp := range []int64{1, 1, 2} {
-		idx.add(0, dialect.Message{RowID: dialect.RowID{Offset: 1, Stamp: stamp}})
+		idx.add(0, dialect.Message{Offset: 1, Stamp: stamp})
 	}
 
 	require.Len(t, idx.queues[0].entries, 2)

@@ -82,8 +82,7 @@ func (s publisherSafety) allowsDrain(startCtx context.Context, router *message.R
 func innerPublisher(outer reflect.Value) reflect.Value {
 	publisherType := reflect.TypeFor[message.Publisher]()
 
-	for i := range outer.NumField() {
-		field := outer.Field(i)
+	for _, field := range outer.Fields() {
 		if field.CanInterface() && field.Type().Implements(publisherType) {
 			return reflect.ValueOf(field.Interface())
 		}

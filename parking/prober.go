@@ -130,7 +130,7 @@ type deployProber struct {
 }
 
 func newDeployProber(sub *subscription) *deployProber {
-	p := &deployProber{prober: prober{eventState: parked.Retrying}, cutoff: time.Now()}
+	p := &deployProber{eventState: parked.Retrying, cutoff: time.Now()}
 	p.lease = func(ctx context.Context, afterGroup string, limit int) ([]parked.Leased, error) {
 		return sub.table.ProbeRetrying(ctx, sub.name, afterGroup, limit, time.Since(p.cutoff), leaseDuration)
 	}

@@ -64,7 +64,7 @@ func TestNilPointerFromAHookOfThePool(t *testing.T) {
 	b := open(t, config)
 	isBroken.Store(true)
 
-	_, _, err := b.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}})
+	_, _, err := b.Claim(t.Context(), idempotency.Claim{SubscriberID: "shipping", EventID: "1"})
 
 	require.ErrorContains(t, err, nilErrorText)
 }

@@ -17,7 +17,7 @@ import (
 )
 
 func claimOf(eventID string) idempotency.Claim {
-	return idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: eventID}, Topic: "orders"}
+	return idempotency.Claim{SubscriberID: "shipping", EventID: eventID, Topic: "orders"}
 }
 
 func newMessages(n int) []*message.Message {

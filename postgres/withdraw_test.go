@@ -69,7 +69,7 @@ func TestWithdrawalOfABatchResumesAfterEachFailure(t *testing.T) {
 		store := open(t, pgtest.Config(t, 1)).Store
 		var batch []idempotency.Claim
 		for _, id := range []string{"a", "b", "c"} {
-			batch = append(batch, idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: id}})
+			batch = append(batch, idempotency.Claim{SubscriberID: "shipping", EventID: id})
 		}
 
 		commit := func() (claimedAt time.Time) {

@@ -75,7 +75,7 @@ func TestFindsNothingInUnknownShards(t *testing.T) {
 func TestNegativeLimitReturnsNothing(t *testing.T) {
 	t.Parallel()
 	store, ctx := tenants(t), t.Context()
-	failure := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "s", EventID: "acme/1"}, Outcome: idempotency.Failed}
+	failure := idempotency.FailedEvent{SubscriberID: "s", EventID: "acme/1", Outcome: idempotency.Failed}
 	require.NoError(t, store.SaveFailure(ctx, failure))
 
 	for name, list := range map[string]func() (any, error){

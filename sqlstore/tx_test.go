@@ -41,7 +41,7 @@ func TestSQLTxIsMadeWhenTheHandlerAsks(t *testing.T) {
 func TestSQLTxThatIsMadeAfterTheCommitHasEnded(t *testing.T) {
 	t.Parallel()
 	b := open(t, pgtest.Config(t, 1).ConnConfig, 2)
-	tx, _, err := b.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}})
+	tx, _, err := b.Claim(t.Context(), idempotency.Claim{SubscriberID: "shipping", EventID: "1"})
 	require.NoError(t, err)
 	require.NoError(t, tx.Commit(t.Context(), nil))
 

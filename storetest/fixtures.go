@@ -48,12 +48,12 @@ var confusableIDs = []string{
 
 // claimOf returns a claim by the "shipping" subscriber, which most tests use.
 func claimOf(eventID string) idempotency.Claim {
-	return idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: eventID}, Topic: "orders"}
+	return idempotency.Claim{SubscriberID: "shipping", EventID: eventID, Topic: "orders"}
 }
 
 // billingClaimOf returns a claim by the "billing" subscriber, for tests that need a second one.
 func billingClaimOf(eventID string) idempotency.Claim {
-	return idempotency.Claim{Key: idempotency.Key{SubscriberID: "billing", EventID: eventID}, Topic: "orders"}
+	return idempotency.Claim{SubscriberID: "billing", EventID: eventID, Topic: "orders"}
 }
 
 // batchOf returns a claim by the "shipping" subscriber for each event ID.

@@ -20,7 +20,7 @@ import (
 // leave stores a message as an instance does that dies after its commit.
 func (b *bundle) leave(t *testing.T, subscriberID, eventID string) {
 	t.Helper()
-	tx, _, err := b.store.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: subscriberID, EventID: eventID}, Topic: "orders"})
+	tx, _, err := b.store.Claim(t.Context(), idempotency.Claim{SubscriberID: subscriberID, EventID: eventID, Topic: "orders"})
 	require.NoError(t, err)
 	require.NoError(t, tx.Commit(t.Context(), []*message.Message{label(subscriberID + " " + eventID)}))
 }

@@ -158,7 +158,7 @@ func TestCall(t *testing.T) {
 		s.answer = func(ctx context.Context, _ int) error {
 			_, err := idempotency.TxFromContext[*idempotencytest.MemTx](ctx)
 			require.ErrorIs(t, err, idempotency.ErrNoTx)
-			tx, _, err := s.store.Claim(ctx, idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}})
+			tx, _, err := s.store.Claim(ctx, idempotency.Claim{SubscriberID: "shipping", EventID: "1"})
 			require.NoError(t, err, "another delivery can claim the event")
 			return tx.Rollback(ctx)
 		}

@@ -121,7 +121,7 @@ func TestHandler(t *testing.T) {
 		b := setup(t, subscriber)
 
 		_, err := b.Middleware.Middleware(func(batch *message.Message) ([]*message.Message, error) {
-			for _, id := range strings.Fields("a b") {
+			for id := range strings.FieldsSeq("a b") {
 				msg := order(id)
 				msg.SetContext(batch.Context())
 				if _, err := createLabel(msg); err != nil {

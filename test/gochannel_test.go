@@ -167,7 +167,7 @@ func TestMessagesReturnedToAGoChannel(t *testing.T) {
 
 	inBubble(t, "SurviveARecoveryDuringAShutdown", func(t *testing.T) {
 		b, p := setup(t, subscriber), newPipeline(t)
-		tx, _, err := b.store.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "0"}, Topic: "orders"})
+		tx, _, err := b.store.Claim(t.Context(), idempotency.Claim{SubscriberID: "shipping", EventID: "0", Topic: "orders"})
 		require.NoError(t, err)
 		require.NoError(t, tx.Commit(t.Context(), []*message.Message{label("left behind")}))
 		wait(time.Hour)

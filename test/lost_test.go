@@ -38,7 +38,7 @@ func TestLostMessages(t *testing.T) {
 	// The next owner had the claim, and has made the event a dead letter.
 	inBubble(t, "DoNotStartAfterTheWaitForTheirClaim", func(t *testing.T) {
 		b, isLost := setupBatching(t), new(atomic.Bool)
-		tx, _, err := b.mem.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "count", EventID: "a"}})
+		tx, _, err := b.mem.Claim(t.Context(), idempotency.Claim{SubscriberID: "count", EventID: "a"})
 		require.NoError(t, err)
 
 		msgs := b.send(losing(isLost, order("a"))...)

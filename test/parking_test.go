@@ -23,7 +23,7 @@ func (retryHooks) NotPublished(error)                                  {}
 func (retryHooks) End(bool)                                            {}
 
 func (retryHooks) Retry() *parked.Leased {
-	return &parked.Leased{Event: parked.Event{SubscriberID: "shipping"}}
+	return &parked.Leased{SubscriberID: "shipping"}
 }
 
 type (

@@ -211,7 +211,7 @@ func TestPublishing(t *testing.T) {
 	// The first message of this instance takes longer than the broker waits.
 	inBubble(t, "IsFinishedByTheNextMessageInTime", func(t *testing.T) {
 		b := setup(t)
-		tx, _, err := b.store.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "create-label", EventID: "old"}, Topic: "orders"})
+		tx, _, err := b.store.Claim(t.Context(), idempotency.Claim{SubscriberID: "create-label", EventID: "old", Topic: "orders"})
 		require.NoError(t, err)
 		require.NoError(t, tx.Commit(t.Context(), []*message.Message{label("left behind")}))
 		wait(20 * time.Minute)
@@ -305,7 +305,7 @@ func TestPublishing(t *testing.T) {
 	inBubble(t, "IsFinishedByAHandlerWithANewName", func(t *testing.T) {
 		b := setup(t)
 		for _, topic := range []string{"labels", "invoices"} {
-			tx, _, err := b.store.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "create-" + topic, EventID: "1"}, Topic: "orders"})
+			tx, _, err := b.store.Claim(t.Context(), idempotency.Claim{SubscriberID: "create-" + topic, EventID: "1", Topic: "orders"})
 			require.NoError(t, err)
 			left := label("label 1")
 			left.Metadata.Set("idempotency_topic", topic)
@@ -371,7 +371,7 @@ func TestPublishing(t *testing.T) {
 
 	// Another service may use another broker.
 	inBubble(t, "IsNotFinishedByAnotherService", func(t *testing.T) {
-		uuids, logs := left(t, idempotency.Claim{Key: idempotency.Key{SubscriberID: "billing", EventID: "old"}, Topic: "payments"}, "labels")
+		uuids, logs := left(t, idempotency.Claim{SubscriberID: "billing", EventID: "old", Topic: "payments"}, "labels")
 
 		require.NotContains(t, uuids, "left behind")
 		require.Len(t, logs, 1)

@@ -41,7 +41,7 @@ type claimedStore struct {
 }
 
 func (s claimedStore) Claim(context.Context, idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
-	return nil, &idempotency.Record{Claim: idempotency.Claim{Fingerprint: s.fingerprint}}, nil
+	return nil, &idempotency.Record{Fingerprint: s.fingerprint}, nil
 }
 
 func TestRepeatsAcrossOptionsAndReleases(t *testing.T) {

@@ -83,7 +83,7 @@ func TestNoProgress(t *testing.T) {
 
 	inBubble(t, "IsLoggedForAClaimThatAnotherDeliveryHolds", func(t *testing.T) {
 		b, began := setup(t, subscriber), time.Now()
-		held, _, err := b.store.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}})
+		held, _, err := b.store.Claim(t.Context(), idempotency.Claim{SubscriberID: "shipping", EventID: "1"})
 		require.NoError(t, err)
 		time.AfterFunc(time.Hour, func() { _ = held.Rollback(t.Context()) })
 

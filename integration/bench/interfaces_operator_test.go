@@ -194,7 +194,7 @@ func fillFailed(t *trial) {
 
 	for _, e := range t.newEvents(failedEvents * t.scale) {
 		require.NoError(t, t.db.store.(idempotency.FailureLog).SaveFailure(t.Context(), idempotency.FailedEvent{
-			Key:     idempotency.Key{SubscriberID: "mailing", EventID: e.id},
+			SubscriberID: "mailing", EventID: e.id,
 			Topic:   "orders",
 			Outcome: idempotency.Failed,
 			Error:   fmt.Sprintf(format, e.key),

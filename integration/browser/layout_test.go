@@ -37,7 +37,7 @@ func TestFirstScreenOfAPhoneShowsTheProblem(t *testing.T) {
 			}
 		},
 		"out of paper": func(site *operatortest.Site) {
-			failed := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "shipping", EventID: "order/2"}, Error: "out of paper"}
+			failed := idempotency.FailedEvent{SubscriberID: "shipping", EventID: "order/2", Error: "out of paper"}
 			require.NoError(t, site.Store.SaveFailure(t.Context(), failed))
 		},
 		"payment.capture/O-2": func(site *operatortest.Site) {

@@ -58,7 +58,7 @@ type badDay struct {
 }
 
 func newBadDay(f *fleet) *badDay {
-	d := &badDay{recovery: recovery{fleet: f, rewindTo: f.now()}, offsetsAtNoon: make(map[int32]int64)}
+	d := &badDay{fleet: f, rewindTo: f.now(), offsetsAtNoon: make(map[int32]int64)}
 	f.deploy(good)
 	f.goOn(5)
 	f.awaitIdle()

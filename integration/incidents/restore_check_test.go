@@ -154,7 +154,7 @@ func (d *drill) unparkAll() {
 }
 
 func (d *drill) saveFailure(eventID string) {
-	e := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: labels, EventID: eventID}, Outcome: idempotency.Failed, Error: "no zip"}
+	e := idempotency.FailedEvent{SubscriberID: labels, EventID: eventID, Outcome: idempotency.Failed, Error: "no zip"}
 	require.NoError(d.t, d.store.SaveFailure(d.t.Context(), e))
 }
 

@@ -25,7 +25,7 @@ func TestRestartDropsCopiesOfNATS(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := setup(t, service{broker: broker{Kind: onNATS}})
+			r := setup(t, service{Kind: onNATS})
 			consumer := r.natsConsumer()
 			r.start()
 			r.pause()

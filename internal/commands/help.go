@@ -38,28 +38,30 @@ func (p program) help(words []string) string {
 }
 
 func (p program) listCommands() string {
-	text := "  SUBSCRIBER is a handler's subscriber ID, and ID is an event ID. " +
-		"NAME and KEY are a call's name and operation key."
+	var text strings.Builder
+	text.WriteString("  SUBSCRIBER is a handler's subscriber ID, and ID is an event ID. " +
+		"NAME and KEY are a call's name and operation key.")
 
 	for _, section := range p {
-		text += "\n\n  " + section.title + ":"
+		text.WriteString("\n\n  " + section.title + ":")
 		for _, c := range section.commands {
-			text += helpRow(c.usage, c.summary, listColumn)
+			text.WriteString(helpRow(c.usage, c.summary, listColumn))
 		}
 	}
 
-	return text + "\n\n  Flags:" + flagRows(p.commands(), listColumn) +
+	return text.String() + "\n\n  Flags:" + flagRows(p.commands(), listColumn) +
 		helpRow("--", "stop parsing flags, so you can pass an ID that starts with a dash", listColumn) +
 		"\n\n  Add --help to any command for details, the flags that it takes and an example."
 }
 
 // describe returns the help for all the forms of one command.
 func describe(forms []command) string {
-	text := usageLines(forms)
+	var text strings.Builder
+	text.WriteString(usageLines(forms))
 	var examples string
 	for _, c := range forms {
 		if c.details != "" {
-			text += "\n\n" + c.details
+			text.WriteString("\n\n" + c.details)
 		}
 		if c.example != "" {
 			examples += "\n  idempotency " + c.example
@@ -67,17 +69,18 @@ func describe(forms []command) string {
 	}
 
 	if flags := flagRows(forms, flagColumn); flags != "" {
-		text += "\n\nFlags:" + flags
+		text.WriteString("\n\nFlags:" + flags)
 	}
-	return text + "\n\nExample:" + examples
+	return text.String() + "\n\nExample:" + examples
 }
 
 func usageLines(forms []command) string {
-	text := "Usage:"
+	var text strings.Builder
+	text.WriteString("Usage:")
 	for _, c := range forms {
-		text += "\n  idempotency " + c.usage
+		text.WriteString("\n  idempotency " + c.usage)
 	}
-	return text
+	return text.String()
 }
 
 func flagRows(commands []command, width int) (rows string) {

@@ -207,7 +207,7 @@ func testJobsNeedFreshResults(t *testing.T, d dbtest.Driver) {
 
 	// No later sweep would delete a processed event's error, unless another event arrives.
 	<-time.After(40 * time.Second)
-	failure := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: name(1), EventID: "4"}, Outcome: idempotency.Failed}
+	failure := idempotency.FailedEvent{SubscriberID: name(1), EventID: "4", Outcome: idempotency.Failed}
 	require.NoError(t, db.SaveFailure(t.Context(), failure))
 	second.send(t, 2, "4")
 	require.Equal(t, 1, countRows("idempotency_failure"))

@@ -23,7 +23,7 @@ import (
 const WriteLabel = "insert into effect values ('label')"
 
 // Event is the claim of the event that [Deliver] delivers.
-var Event = idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}, Topic: "orders"}
+var Event = idempotency.Claim{SubscriberID: "shipping", EventID: "1", Topic: "orders"}
 
 // Subject is a store under test.
 type Subject struct {
@@ -107,7 +107,7 @@ func Deliver(t *testing.T, b sqltest.Backend, handler func(ctx context.Context, 
 // Claim claims an event that must be new.
 func Claim(t *testing.T, b sqltest.Backend, eventID string) idempotency.Tx {
 	t.Helper()
-	tx, _, err := b.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: eventID}})
+	tx, _, err := b.Claim(t.Context(), idempotency.Claim{SubscriberID: "shipping", EventID: eventID})
 	require.NoError(t, err)
 	require.NotNil(t, tx)
 	return tx

@@ -117,7 +117,7 @@ func correctionsThatAreRefused(t *testing.T, d dbtest.Driver) {
 	require.ErrorIs(t, parked.Store(s).ParkingTable().Correct(t.Context(), stale), parked.ErrChanged)
 
 	s.send("behind", "1")
-	tx, _, err := s.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "label", EventID: "behind"}})
+	tx, _, err := s.Claim(t.Context(), idempotency.Claim{SubscriberID: "label", EventID: "behind"})
 	require.NoError(t, err)
 	require.NoError(t, tx.Commit(t.Context(), nil))
 	require.ErrorContains(t, s.correct("label", "behind", "2"), "has already been processed, skipped or discarded")

@@ -31,7 +31,7 @@ func newMeteredService(t *testing.T, d dbtest.Driver) meteredService {
 	source, schema := d.EmptySource(t)
 	pool := rewritetest.Open(t, rewritetest.ConnectorFor(dbtest.OpenDB(t, d.SQLName, source, 1).Driver(), source))
 
-	s := &service{Subject: dbtest.Subject{Backend: sqltest.Open(t, pool.DB, d.Dialect, schema), Name: d.Name}, t: t}
+	s := &service{Backend: sqltest.Open(t, pool.DB, d.Dialect, schema), Name: d.Name, t: t}
 	s.view = operator.WithLogger(s.Store, s.log.Logger())
 	return meteredService{service: s, pool: pool}
 }

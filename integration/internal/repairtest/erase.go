@@ -50,8 +50,8 @@ func erasure(t *testing.T, d dbtest.Driver) {
 		require.NoError(t, greet(address))
 		s.park(id, "\xff"+address)
 		s.run("skip", "label", "signed-up/"+address)
-		require.NoError(t, s.SaveFailure(t.Context(), idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "label", EventID: id}, Error: address}))
-		finalFailure := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "label", EventID: id}, Outcome: idempotency.Processed, Error: address}
+		require.NoError(t, s.SaveFailure(t.Context(), idempotency.FailedEvent{SubscriberID: "label", EventID: id, Error: address}))
+		finalFailure := idempotency.FailedEvent{SubscriberID: "label", EventID: id, Outcome: idempotency.Processed, Error: address}
 		require.NoError(t, s.SaveFailure(t.Context(), finalFailure))
 		require.NoError(t, dbtest.Claim(t, s.Backend, id).Commit(t.Context(), []*message.Message{message.NewMessage("1", []byte(address))}))
 	}

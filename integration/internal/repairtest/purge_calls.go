@@ -47,7 +47,7 @@ func (s *service) hasCall(name, key string) bool {
 }
 
 func (s *service) fail(eventID string, outcome idempotency.Outcome) {
-	e := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "label", EventID: eventID}, Outcome: outcome}
+	e := idempotency.FailedEvent{SubscriberID: "label", EventID: eventID, Outcome: outcome}
 	require.NoError(s.t, s.SaveFailure(s.t.Context(), e))
 }
 

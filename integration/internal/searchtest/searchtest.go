@@ -38,7 +38,7 @@ func textIsPlainBytes(t *testing.T, d dbtest.Driver) {
 	ids := []string{"50%", "a_b", "axb", `c\d`, "it's", `"q"`, "é", "É", "$1 ?", "{schema}", "x;\ny", "A_B "}
 	for _, id := range ids {
 		require.NoError(t, dbtest.Claim(t, db.Backend, id).Commit(t.Context(), nil))
-		_, err := db.BeginCall(t.Context(), idempotency.CallIntent{CallID: idempotency.CallID{Name: "pay", Key: id}, Request: []byte("1"), Holder: "a"})
+		_, err := db.BeginCall(t.Context(), idempotency.CallIntent{Name: "pay", Key: id, Request: []byte("1"), Holder: "a"})
 		require.NoError(t, err)
 	}
 
@@ -80,7 +80,7 @@ func wholeWordsComeFirst(t *testing.T, d dbtest.Driver) {
 	require.Len(t, calls.Found, len(ids))
 	require.False(t, calls.HasMore)
 	calls.Found[0].BegunAt = calls.Found[0].BegunAt.UTC()
-	require.Equal(t, search.Call{CallID: idempotency.CallID{Name: "pay", Key: ids[1]}, BegunAt: timeOf(1), IsAnswered: true}, calls.Found[0])
+	require.Equal(t, search.Call{Name: "pay", Key: ids[1], BegunAt: timeOf(1), IsAnswered: true}, calls.Found[0])
 }
 
 // sinceIsTrue lets the time run out after each number of queries. One subscriber has more claims of the same time than a step has rows.

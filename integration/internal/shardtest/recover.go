@@ -93,11 +93,11 @@ func testFloodIsComparedWithAllShards(t *testing.T, s Shop) {
 		key := idempotency.Key{SubscriberID: "shipping", EventID: id + "@" + LowCustomer}
 		require.NoError(t, s.SaveFailure(t.Context(), idempotency.FailedEvent{Key: key, Outcome: idempotency.Processed, Error: "422"}))
 	}
-	for _, id := range strings.Fields("a b c d") {
+	for id := range strings.FieldsSeq("a b c d") {
 		s.Process(t, id, HighCustomer)
 	}
 
-	for _, id := range strings.Fields("1 2 3 4 5 6") {
+	for id := range strings.FieldsSeq("1 2 3 4 5 6") {
 		fail(id)
 	}
 	require.Regexp(t, "^Nothing here needs you", status())

@@ -20,7 +20,7 @@ import (
 func testCallWhoseHolderTimesOut(t *testing.T, d dbtest.Driver) {
 	store := d.Open(t)
 	call := idempotency.CallIntent{
-		CallID: idempotency.CallID{Name: "capture", Key: "P-1"}, Request: []byte("1"), Timeout: 10 * time.Millisecond, Repeat: time.Hour,
+		Name: "capture", Key: "P-1", Request: []byte("1"), Timeout: 10 * time.Millisecond, Repeat: time.Hour,
 	}
 
 	for holder := 0; holder < 50; {

@@ -92,7 +92,7 @@ func beside(t *testing.T, store idempotency.Store, name string, do func()) {
 		for ; !isOver.Load() && err == nil; <-time.After(time.Millisecond) {
 			began := time.Now()
 			var tx idempotency.Tx
-			if tx, _, err = store.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "other", EventID: rand.Text()}}); err == nil {
+			if tx, _, err = store.Claim(t.Context(), idempotency.Claim{SubscriberID: "other", EventID: rand.Text()}); err == nil {
 				err = tx.Commit(t.Context(), nil)
 			}
 			events, slowest = events+1, max(slowest, time.Since(began))

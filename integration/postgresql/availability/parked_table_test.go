@@ -81,7 +81,7 @@ func useParkedTable(t *testing.T, store idempotency.Store) {
 	}
 
 	gate := &parked.Gate{Table: table, Name: "ship", Key: "a"}
-	tx, _, err := store.Claim(parked.WithGate(ctx, gate), idempotency.Claim{Key: idempotency.Key{SubscriberID: "ship", EventID: "third"}})
+	tx, _, err := store.Claim(parked.WithGate(ctx, gate), idempotency.Claim{SubscriberID: "ship", EventID: "third"})
 	require.NoError(t, err)
 	require.NoError(t, tx.Rollback(ctx))
 	require.True(t, gate.IsClosed)

@@ -53,7 +53,7 @@ func TestIgnoredErrorIsNamed(t *testing.T) {
 			var text string
 			require.NoError(t, pgtest.Pool(t, 1).QueryRow(t.Context(), `select case when setting like '%--enable-nls%'
 				then 'Division durch Null' else 'division by zero' end from pg_config where name = 'CONFIGURE'`).Scan(&text))
-			tx, _, err := store.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}})
+			tx, _, err := store.Claim(t.Context(), idempotency.Claim{SubscriberID: "shipping", EventID: "1"})
 			require.NoError(t, err)
 			defer func() { _ = tx.Rollback(t.Context()) }()
 			require.ErrorContains(t, execute(t.Context(), tx.Raw(), "select 1/0"), text, "is the locale de_DE.UTF-8 installed?")

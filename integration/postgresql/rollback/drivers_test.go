@@ -113,7 +113,7 @@ func TestSwallowedOutageOfACopySourceIsNoRejection(t *testing.T) {
 	s := open(t, "pgx")
 	source := pgx.CopyFromFunc(func() ([]any, error) { return nil, idempotency.Unavailable(errors.New("supplier: 503")) })
 
-	tx, _, err := s.store.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: withoutOption, EventID: "1"}})
+	tx, _, err := s.store.Claim(t.Context(), idempotency.Claim{SubscriberID: withoutOption, EventID: "1"})
 	require.NoError(t, err)
 	_, _ = tx.Raw().(pgx.Tx).CopyFrom(t.Context(), pgx.Identifier{s.schema, "item"}, []string{"id"}, source)
 	err = tx.Commit(t.Context(), nil)

@@ -59,7 +59,7 @@ func requireEffects(t *testing.T, b sqltest.Backend, want map[string]int) {
 	require.Equal(t, want, effects)
 }
 
-var claim = idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}}
+var claim = idempotency.Claim{SubscriberID: "shipping", EventID: "1"}
 
 func TestService(t *testing.T) {
 	t.Parallel()

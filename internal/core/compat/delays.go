@@ -51,8 +51,8 @@ func readsDelays(v reflect.Value, depth int) bool {
 	isKnown := sendsImmediately(v)
 	isWrapper := false
 
-	for i := range v.NumField() {
-		field := v.Field(i)
+	for _, field := range v.Fields() {
+		field := field
 
 		switch {
 		case field.Type() == reflect.TypeFor[delay.PublisherConfig]():

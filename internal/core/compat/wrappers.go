@@ -68,8 +68,8 @@ func Publishers(router *message.Router, isWanted func(handler string) bool) map[
 func handlersOf(router *message.Router) iter.Seq2[string, reflect.Value] {
 	return func(yield func(string, reflect.Value) bool) {
 		routerValue := reflect.ValueOf(router).Elem()
-		for i := range routerValue.NumField() {
-			candidate := routerValue.Field(i)
+		for _, candidate := range routerValue.Fields() {
+			candidate := candidate
 			isHandlerMap := candidate.Kind() == reflect.Map && candidate.Type().Key().Kind() == reflect.String
 			if !isHandlerMap {
 				continue
@@ -153,8 +153,8 @@ func (s *fieldSearch) find(v reflect.Value) (reflect.Value, bool) {
 		return reflect.Value{}, false
 	}
 
-	for i := range v.NumField() {
-		field := v.Field(i)
+	for _, field := range v.Fields() {
+		field := field
 		if s.isWanted(field) {
 			return field, true
 		}

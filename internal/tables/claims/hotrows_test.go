@@ -12,7 +12,7 @@ import (
 func TestHotRowsAreLoggedOnceAfterAThousandEvents(t *testing.T) {
 	t.Parallel()
 	log := &logtest.Log{}
-	table := &Table{Statements: Statements{rowWaits: "select"}, tables: &tables.Tables{}}
+	table := &Table{rowWaits: "select", tables: &tables.Tables{}}
 	table.tables.Logger = log.Logger()
 	claim := func(times int) {
 		for range times {

@@ -25,7 +25,7 @@ func TestFailuresAreBounded(t *testing.T) {
 	db.Execute(t, `insert into {schema}.idempotency_claim values ('shipping', '1005', now(), '')`)
 	db.Execute(t, `insert into {schema}.idempotency_failure (subscriber_id, event_id, topic, outcome, error) values ('billing', '1', '', 'failed', '')`)
 
-	require.NoError(t, store.Failures.SaveFailure(t.Context(), idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "shipping", EventID: "new"}}))
+	require.NoError(t, store.Failures.SaveFailure(t.Context(), idempotency.FailedEvent{SubscriberID: "shipping", EventID: "new"}))
 
 	events, err := store.Failures.Failed(t.Context(), "", 10_000)
 	require.NoError(t, err)
@@ -69,7 +69,7 @@ func TestPrivilegesForFailures(t *testing.T) {
 	db.Execute(t, "set role "+role)
 	store, err := db.Open(t)
 	require.NoError(t, err)
-	require.NoError(t, store.Failures.SaveFailure(t.Context(), idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}}))
+	require.NoError(t, store.Failures.SaveFailure(t.Context(), idempotency.FailedEvent{SubscriberID: "shipping", EventID: "1"}))
 	_, err = store.Queries.Purge(t.Context(), "shipping", 0)
 	require.NoError(t, err)
 }

@@ -34,7 +34,7 @@ func (s partialSource) Unpublished(
 
 func TestFailedShardHidesNoOtherLeftovers(t *testing.T) {
 	t.Parallel()
-	own := []idempotency.UnpublishedEvent{{Key: idempotency.Key{SubscriberID: "shipping"}}}
+	own := []idempotency.UnpublishedEvent{{SubscriberID: "shipping"}}
 
 	for _, backlog := range []int{0, 999, 1000, 1001} {
 		source := partialSource{events: slices.Concat(make([]idempotency.UnpublishedEvent, backlog), own)}

@@ -6,7 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 )
 
@@ -14,8 +13,8 @@ func TestMerge(t *testing.T) {
 	t.Parallel()
 	type result = search.Result[search.Claim]
 	early, late := time.Unix(1, 0), time.Unix(2, 0)
-	own := []search.Claim{{Key: idempotency.Key{EventID: "O-104"}, ClaimedAt: early}}
-	other := []search.Claim{{Key: idempotency.Key{EventID: "O-1042"}, ClaimedAt: late}}
+	own := []search.Claim{{EventID: "O-104", ClaimedAt: early}}
+	other := []search.Claim{{EventID: "O-1042", ClaimedAt: late}}
 
 	require.Equal(t, result{Found: own, HasMore: true, Since: late},
 		search.Merge("O-104", 1, result{Found: other, Since: late}, result{Found: own, Since: early}, result{IsComplete: true}))

@@ -32,7 +32,7 @@ func testCalls(t *testing.T, open Open) {
 			require.Equal(t, idempotency.FaultDatabase, tx.Fault(err), "the claim is made again")
 		}
 
-		c := idempotency.CallIntent{CallID: idempotency.CallID{Name: "Gebühr", Key: statement}}
+		c := idempotency.CallIntent{Name: "Gebühr", Key: statement}
 		record, err := ledger.BeginCall(t.Context(), c)
 		// The middleware tries again.
 		if err != nil {

@@ -101,7 +101,7 @@ func (s suite) sessions(t *testing.T, waitsFor, pattern string) (n int) {
 }
 
 func claimOf(eventID string) idempotency.Claim {
-	return idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: eventID}, Topic: "orders"}
+	return idempotency.Claim{SubscriberID: "shipping", EventID: eventID, Topic: "orders"}
 }
 
 func (s suite) requireNew(t *testing.T, eventID string) idempotency.Tx {

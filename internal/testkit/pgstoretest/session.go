@@ -68,7 +68,7 @@ func TestSettings(t *testing.T, store Store) {
 	activity, err := operator.Activity(t.Context(), "shipping", time.Hour, 2)
 	require.NoError(t, err)
 	require.EqualValues(t, 2, activity[1])
-	_, err = s.Store.Store.(idempotency.CallLedger).BeginCall(t.Context(), idempotency.CallIntent{CallID: idempotency.CallID{Name: "capture", Key: "1"}})
+	_, err = s.Store.Store.(idempotency.CallLedger).BeginCall(t.Context(), idempotency.CallIntent{Name: "capture", Key: "1"})
 	require.NoError(t, err)
 	calls, err := operator.OpenCalls(t.Context(), "", -time.Hour, 10)
 	require.NoError(t, err)
