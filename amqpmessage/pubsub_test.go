@@ -136,7 +136,7 @@ func (s *service) subscribe(ctx context.Context, topic string) (messages <-chan 
 	messages, err := s.sub.Subscribe(ctx, topic)
 	stop = func() {
 		cancel()
-		for range messages { //nolint:revive // The channel closes when the subscription has ended.
+		for range messages { // The channel closes when the subscription has ended.
 		}
 	}
 	require.NoError(s, err)

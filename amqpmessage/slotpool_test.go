@@ -18,9 +18,9 @@ type busyHandler struct {
 	finishes chan struct{}
 }
 
-func newBusyHandler(ctx context.Context, share *slotShare, messages int) *busyHandler {
+func newBusyHandler(ctx context.Context, share *slotShare) *busyHandler {
 	h := &busyHandler{finishes: make(chan struct{})}
-	for range messages {
+	for range 10 {
 		go func() {
 			release := share.acquire(ctx)
 			if release == nil {
@@ -51,11 +51,11 @@ func TestSlowHandlersDoNotStarveTheOthers(t *testing.T) {
 		limit := &contract.Limit{Slots: make(chan struct{}, 4)}
 		a, b, c, d := joinSlotPool(limit), joinSlotPool(limit), joinSlotPool(limit), joinSlotPool(limit)
 
-		first := newBusyHandler(t.Context(), a, 10)
+		first := newBusyHandler(t.Context(), a)
 		require.EqualValues(t, 3, first.running.Load(), "a quarter is left to the others")
 
-		second := newBusyHandler(t.Context(), b, 10)
-		third := newBusyHandler(t.Context(), c, 10)
+		second := newBusyHandler(t.Context(), b)
+		third := newBusyHandler(t.Context(), c)
 		require.EqualValues(t, 1, second.running.Load())
 		require.Zero(t, third.running.Load(), "the pool is full")
 
@@ -63,7 +63,7 @@ func TestSlowHandlersDoNotStarveTheOthers(t *testing.T) {
 		first.finishOne()
 		require.EqualValues(t, 1, third.running.Load(), "the handlers take turns")
 
-		fourth := newBusyHandler(t.Context(), d, 10)
+		fourth := newBusyHandler(t.Context(), d)
 		require.Zero(t, fourth.running.Load())
 		<-time.After(starvationTimeout)
 		synctest.Wait()
@@ -79,11 +79,11 @@ func TestAHandlerThatIsAloneGetsEverySlot(t *testing.T) {
 		limit := &contract.Limit{Slots: make(chan struct{}, 4)}
 		ctx, cancel := context.WithCancel(t.Context())
 		stopped := joinSlotPool(limit)
-		newBusyHandler(ctx, stopped, 10)
+		newBusyHandler(ctx, stopped)
 		cancel()
 		stopped.leave()
 
-		alone := newBusyHandler(t.Context(), joinSlotPool(limit), 10)
+		alone := newBusyHandler(t.Context(), joinSlotPool(limit))
 
 		require.EqualValues(t, 4, alone.running.Load())
 	})

@@ -96,6 +96,8 @@ type queued struct {
 //
 // If you pass the broker itself to outbox.Open, that publisher stops when the test ends.
 func NewBroker(tb testing.TB, store idempotency.Store) *Broker {
+	tb.Helper()
+
 	b := &Broker{
 		stopHook:  testhook.New(tb.Cleanup),
 		tb:        tb,
@@ -383,7 +385,7 @@ func (q queued) deliver() error {
 	}
 
 	if q.to.ctx.Err() != nil {
-		return nil //nolint:nilerr // A broker keeps the message of a handler that has stopped.
+		return nil // A broker keeps the message of a handler that has stopped.
 	}
 	return context.Cause(ctx)
 }

@@ -93,8 +93,14 @@ func payloads(messages []*message.Message) []string {
 // withAndWithoutSynctest runs test on the real clock and on a fake one.
 func withAndWithoutSynctest(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
-	t.Run("Real", test)
-	t.Run("Synctest", func(t *testing.T) { synctest.Test(t, test) })
+	t.Run("Real", func(t *testing.T) {
+		t.Parallel()
+		test(t)
+	})
+	t.Run("Synctest", func(t *testing.T) {
+		t.Parallel()
+		synctest.Test(t, test)
+	})
 }
 
 type LabelCreated struct{ OrderID string }

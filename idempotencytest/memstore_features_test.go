@@ -106,7 +106,7 @@ func TestMemStoreRetriesParkedEventsInOrder(t *testing.T) {
 			s.Deliver("orders", order("A1", ""), order("A2", ""), order("A3", ""), order("B1", ""))
 			require.Len(t, idempotencytest.Parked(t, store), 3)
 
-			time.Sleep(5 * time.Minute)
+			<-time.After(5 * time.Minute)
 			s.Wait()
 
 			require.Equal(t, []string{"B1", "A1", "A2", "A3"}, payloads(s.Published("labels")))
@@ -126,7 +126,7 @@ func TestMemStoreRunsOutOfParkedRetries(t *testing.T) {
 		s.Start(s.router)
 
 		s.Deliver("orders", order("A1", ""))
-		time.Sleep(time.Minute)
+		<-time.After(time.Minute)
 
 		event := idempotencytest.Parked(t, store)[0]
 		require.Equal(t, parking.Stuck, event.State)
@@ -165,11 +165,11 @@ func TestMemStoreHoldsDelayedMessages(t *testing.T) {
 		s.Start(s.router)
 
 		s.Deliver("orders", order("A1", ""))
-		time.Sleep(59 * time.Minute)
+		<-time.After(59 * time.Minute)
 		s.Wait()
 		require.Empty(t, s.Published("reminders"))
 
-		time.Sleep(2 * time.Hour)
+		<-time.After(2 * time.Hour)
 		s.Wait()
 		require.Equal(t, []string{"1h0m0s", "2h0m0s"}, payloads(s.Published("reminders")))
 	})

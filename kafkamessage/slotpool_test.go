@@ -149,11 +149,11 @@ func TestAnotherBrokersBacklogIsNoStall(t *testing.T) {
 		newPartitionSlots(pool, make(chan struct{}, 1)).acquire(t.Context())()
 
 		limit.Slots <- struct{}{}
-		time.Sleep(stallTimeout)
+		<-time.After(stallTimeout)
 		limit.Taken.Add(1)
 		require.False(t, pool.isStalled())
 
-		time.Sleep(stallTimeout)
+		<-time.After(stallTimeout)
 		require.True(t, pool.isStalled())
 	})
 }

@@ -21,10 +21,10 @@ func newGoChannel(t *testing.T) *gochannel.GoChannel {
 	return channel
 }
 
-// addReader adds a handler that passes on the payloads of a topic's messages.
-func addReader(router *message.Router, from message.Subscriber, topic string) (payloads chan string, handler *message.Handler) {
+// addReader adds a handler that passes on the payloads of the topic "labels".
+func addReader(router *message.Router, from message.Subscriber) (payloads chan string, handler *message.Handler) {
 	payloads = make(chan string, 10)
-	return payloads, router.AddConsumerHandler("read-"+topic, topic, from, func(msg *message.Message) error {
+	return payloads, router.AddConsumerHandler("read-labels", "labels", from, func(msg *message.Message) error {
 		payloads <- string(msg.Payload)
 		return nil
 	})
@@ -42,7 +42,7 @@ func TestBacklogWaitsForALateHandler(t *testing.T) {
 
 		pass(5 * time.Second)
 		require.Equal(t, 2, s.waiting(t))
-		labels, _ := addReader(router, channel, "labels")
+		labels, _ := addReader(router, channel)
 		require.NoError(t, router.RunHandlers(t.Context()))
 
 		require.ElementsMatch(t, []string{"1", "2"}, []string{await.Receive(t, labels), await.Receive(t, labels)})
@@ -56,7 +56,7 @@ func TestBacklogWaitsForALaterRouter(t *testing.T) {
 		s.publish(t, "1")
 		idem := s.middleware(t, prefix("shipping."))
 		first, second := idleRouter(t, idem, "ship"), idleRouter(t, idem)
-		labels, _ := addReader(second, channel, "labels")
+		labels, _ := addReader(second, channel)
 		s.mustOpen(t, idem, channel)
 
 		run(t, first)
@@ -103,7 +103,7 @@ func TestMessagesWaitForAStoppedHandler(t *testing.T) {
 	withBothConstructors(t, func(t *testing.T, s *service, usesOpen bool) {
 		idem, channel := s.middleware(t, prefix("shipping.")), newGoChannel(t)
 		router := idleRouter(t, idem, "ship")
-		_, handler := addReader(router, keptOpen{channel}, "labels")
+		_, handler := addReader(router, keptOpen{channel})
 		if usesOpen {
 			s.mustOpen(t, idem, channel)
 		} else {
@@ -131,7 +131,7 @@ func TestStoppedHandlerDoesNotBlockAnotherSubscriber(t *testing.T) {
 
 		// This handler's channel closes before the router cancels its context.
 		closing := gochannel.NewGoChannel(gochannel.Config{}, nil)
-		_, handler := addReader(router, closing, "labels")
+		_, handler := addReader(router, closing)
 		labels, err := channel.Subscribe(t.Context(), "labels")
 		require.NoError(t, err)
 		run(t, router)
@@ -170,7 +170,7 @@ func TestMessageInFlightAtShutdownStays(t *testing.T) {
 		defer cancel()
 		idem, channel := s.middleware(t, prefix("shipping.")), newGoChannel(t)
 		router := idleRouter(t, idem)
-		_, handler := addReader(router, keptOpen{channel}, "labels")
+		_, handler := addReader(router, keptOpen{channel})
 		broker := stoppingChannel{GoChannel: channel, stop: func() {
 			cancel()
 			<-handler.Stopped()

@@ -107,9 +107,9 @@ func (s *pubSubService) startWith(add func(*message.Router, message.Subscriber),
 }
 
 // runUntil runs the handler until the service has had that many deliveries in all.
-func (s *pubSubService) runUntil(deliveries int64, handler string, options ...idempotency.Option) {
+func (s *pubSubService) runUntil(deliveries int64, handler string) {
 	s.Helper()
-	stop, err := s.start(handler, options...)
+	stop, err := s.start(handler)
 	require.NoError(s, err)
 	await.Value(s, deliveries, s.deliveries.Load)
 	stop()

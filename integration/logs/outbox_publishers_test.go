@@ -35,7 +35,7 @@ func TestOutboxRefusesPublishersThatDoNotWait(t *testing.T) {
 	type byTopic struct {
 		message.Publisher
 
-		others map[string]message.Publisher
+		_ map[string]message.Publisher
 	}
 	watermillAMQP := func(changes ...func(*amqp.Config)) message.Publisher {
 		return killtest.Must(amqp.NewPublisher(queueConfig(t, changes...), watermill.NopLogger{}))

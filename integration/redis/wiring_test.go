@@ -57,7 +57,7 @@ func TestHandlerThatIsAddedLater(t *testing.T) {
 type contextKeeper struct {
 	message.Subscriber
 
-	ctx context.Context //nolint:containedctx // The test passes it on.
+	ctx context.Context
 }
 
 func (k *contextKeeper) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {

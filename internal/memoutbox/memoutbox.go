@@ -24,7 +24,7 @@ type Tables struct {
 	byName map[string]*Table
 }
 
-func (t *Tables) memoryOutboxes() *Tables {
+func (t *Tables) memoryOutboxes() *Tables { //nolint:unused // Open calls it through Store.
 	return t
 }
 

@@ -87,7 +87,7 @@ func (d deployment) start(subscriber message.Subscriber, work func(running conte
 	running, cancel := context.WithCancel(t.Context())
 	router.AddConsumerHandler("label", d.topic, subscriber, func(msg *message.Message) error {
 		work(running)
-		tx, err := idempotency.TxFromContext[*idempotencytest.MemTx](msg.Context())
+		tx, err := idempotency.TxFromContext[*idempotencytest.MemTx](msg.Context()) //nolint:contextcheck // The transaction is in the message's context.
 		if err != nil {
 			return err
 		}

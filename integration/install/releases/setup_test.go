@@ -112,7 +112,7 @@ func (s *shipping) thereAndBack(release, checkout binary, releaseArgs ...string)
 	old.stop(s.T)
 	s.awaitWork(1, "pubsub")
 
-	old = s.start(release, releaseArgs...)
+	s.start(release, releaseArgs...)
 	s.awaitWork(2, "%")
 	current.stop(s.T)
 	s.awaitWork(1, "recipes")

@@ -154,7 +154,7 @@ func (h *handlers) returning(msg *message.Message) ([]*message.Message, error) {
 }
 
 func (h *handlers) cqrs(ctx context.Context, _ *event) error {
-	e, err := h.write("cqrs", cqrs.OriginalMessageFromCtx(ctx))
+	e, err := h.write("cqrs", cqrs.OriginalMessageFromCtx(ctx)) //nolint:contextcheck // The message has that context.
 	if err != nil {
 		return err
 	}
