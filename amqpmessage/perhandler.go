@@ -64,7 +64,7 @@ func (p *perHandler) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	}
 
 	subscribe := p.subscribeHandlerLocked
-	if ctx.Value(contract.ProtectedKey{}) == nil && strings.HasSuffix(topic, deadLetterSuffix) {
+	if !contract.IsProtected(ctx) && strings.HasSuffix(topic, deadLetterSuffix) {
 		subscribe = p.subscribeDeadLettersLocked
 	}
 

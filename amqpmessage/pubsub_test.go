@@ -109,7 +109,7 @@ func (s *service) oldHandler(id string) contract.Protected {
 		if exists, err := feed.Exists(feed.NameFor(id)); exists || err != nil || slices.Contains(feed.StartAfresh, id) {
 			return err
 		}
-		return fault.ErrSetup
+		return fmt.Errorf("%w: %s", fault.ErrSetup, feed.HowToKeep)
 	}
 	return h
 }

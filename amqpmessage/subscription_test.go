@@ -42,6 +42,15 @@ func TestAKeyThatStopsTheQueueIsLogged(t *testing.T) {
 	q.subscribe(2).awaitLog("prefetch limit of 8")
 }
 
+func TestTwoHandlersOnOneQueueAreLogged(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, nil)
+	require.NoError(t, q.subscribe(1).Close())
+
+	require.Empty(t, q.subscribe(1).log.String())
+	require.Contains(t, q.subscribe(1).log.String(), "give each handler its own queue")
+}
+
 func TestAnOutageLogsAFewLines(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, nil)

@@ -17,6 +17,12 @@ import (
 // the subscribers from both NewPubSub functions read it through a [Binding].
 type ProtectedKey struct{}
 
+// IsProtected reports whether ctx was passed to Subscribe for a handler that Install protects, whose
+// wiring the middleware has checked.
+func IsProtected(ctx context.Context) bool {
+	return ctx.Value(ProtectedKey{}) != nil
+}
+
 // Protected describes the protected handler that's subscribing.
 type Protected struct {
 	SubscriberID string

@@ -58,8 +58,7 @@ func (r *reader) register() error {
 		return err
 	}
 
-	isSuspect := func(other *reader) bool { return r.competesWith(other) || r.splitsStoresWith(other) }
-	if i := slices.IndexFunc(readers.all, isSuspect); i >= 0 {
+	if i := slices.IndexFunc(readers.all, r.competesWith); i >= 0 {
 		r.logCompetitor(readers.all[i])
 	}
 	readers.all = append(readers.all, r)
@@ -106,13 +105,6 @@ func (r *reader) checkAgainst(other *reader) error {
 // purpose, or are both unprotected.
 func (r *reader) competesWith(other *reader) bool {
 	return r.SubscriberID != other.SubscriberID && r.settings.Source.IsSame(other.settings.Source)
-}
-
-// splitsStoresWith reports whether r and other have different stores that each get some of the events.
-// Two stores may be on one database, so that's not certain to be a mistake.
-func (r *reader) splitsStoresWith(other *reader) bool {
-	hasOtherStore := r.storeIdentity != "" && other.storeIdentity != "" && r.storeIdentity != other.storeIdentity
-	return r.isProtected() && hasOtherStore && r.settings.Source.IsSame(other.settings.Source)
 }
 
 // skipsEventsOf reports whether r and other each get a copy of every event, and accidentally share
