@@ -2,6 +2,7 @@ package outboxes
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"encoding/json/jsontext"
 	jsonv2 "encoding/json/v2"
@@ -28,6 +29,17 @@ type Envelope struct {
 	UUID     string           `json:"uuid"`
 	Payload  []byte           `json:"payload"`
 	Metadata message.Metadata `json:"metadata"`
+
+	// FirstTopic is the topic that the message had when it took its place in the outbox. It's empty
+	// unless an operator has redirected the message since.
+	FirstTopic string `json:"first_topic,omitempty"`
+}
+
+// KeyTopic returns the topic from which to compute the message's ordering key. A redirect doesn't
+// change it, or forwarders would split one key's messages between two queues, depending on whether
+// they read each message before or after its redirect.
+func (e Envelope) KeyTopic() string {
+	return cmp.Or(e.FirstTopic, e.Topic)
 }
 
 // ParseEnvelope is the inverse of [Envelope.Encode]. The result shares no memory with stored.
