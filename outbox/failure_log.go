@@ -214,7 +214,7 @@ type seenError struct {
 
 func newSeenError(err error, now time.Time) seenError {
 	seen := seenError{err: err, seenAt: now, detail: outboxes.DetailOf(err.Error())}
-	if errors.Is(err, errAllRunsHang) {
+	if errors.Is(err, errAllSendersHang) {
 		seen.detail = outboxes.DetailHung
 	}
 

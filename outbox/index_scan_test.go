@@ -97,7 +97,7 @@ func (l listed) walk(t *testing.T, idx *index) {
 	for {
 		step, err := idx.readStep(t.Context(), l, nil, waiting)
 		require.NoError(t, err)
-		idx.applyStep(step, func(dialect.Message) uint64 { return 1 })
+		idx.applyStep(step, func(dialect.Message) uint64 { return 1 }, nil)
 		if idx.scan.after == 0 {
 			return
 		}

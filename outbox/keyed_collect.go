@@ -2,85 +2,98 @@ package outbox
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"slices"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
-var errAllRunsHang = fmt.Errorf(
-	"all %d concurrent calls to the broker's publisher are hanging, so every ordering key is blocked", maxRuns)
+var errAllSendersHang = errors.New("concurrent calls to the broker's publisher are hanging, so every ordering key is blocked")
 
-// Each [run] publishes in its own goroutine and only records its progress. The main loop uses the
-// methods in this file to apply that progress to the index, and to notice a failing broker.
+// The [senders] only record their progress. The main loop uses the methods in this file to apply that
+// progress to the index, and to notice a failing broker.
 
-// collectRuns processes the progress of every run, and drops the runs that have ended.
+// collectRuns processes the senders' progress, and drops the runs that have ended.
 func (f *keyedForwarder) collectRuns() {
-	active := f.runs[:0]
-	for _, r := range f.runs {
-		// Read hasEnded first, or the run could complete one more message and be dropped without
-		// that message being collected.
-		hasEnded := r.hasEnded.Load()
-		f.collectCompleted(r)
+	finished, ended := f.senders.collect()
 
-		if hasEnded {
-			f.finishRun(r)
-			continue
+	for _, m := range finished {
+		if m.isPublished {
+			f.published = append(f.published, m.id)
 		}
-		f.reportIfHung(r)
-		active = append(active, r)
+
+		queue := m.run.queue
+		if f.index.removeFirst(queue, m.id) && m.isPublished {
+			queue.notePace(m.took)
+		}
+		f.hasLowRun = f.hasLowRun || m.run.isLow(maxLoadedMessages/len(f.runs))
 	}
 
-	clear(f.runs[len(active):]) // Let the dropped runs' messages be garbage collected.
-	f.runs = active
-}
-
-// collectCompleted removes a run's newly completed messages from the index and schedules them for
-// deletion.
-func (f *keyedForwarder) collectCompleted(r *run) {
-	for r.collected < r.completed.Load() {
-		if stored := r.messages[r.collected]; stored.Exists() {
-			f.published = append(f.published, stored.RowID)
-		}
-		f.index.removeFirst(r.queue, r.entries[r.collected].RowID)
-		r.collected++
+	for _, r := range ended {
+		f.finishRun(r)
 	}
 }
 
 // finishRun hands the queue of an ended run back to the index.
 func (f *keyedForwarder) finishRun(r *run) {
+	r.cancel()
+	delete(f.runs, r)
 	if r.isAbandoned() {
 		return
 	}
-	r.queue.run = nil
+	queue := r.queue
+	queue.run = nil
 
-	if r.err != nil {
+	loadErr, isLoadErr := errors.AsType[loadError](r.err)
+	switch {
+	case r.err == nil || errors.Is(r.err, errExpired):
+		f.index.requeue(queue)
+
+	case errors.Is(r.err, errSharedRejection):
+		queue.rejections++
+		f.index.requeue(queue)
+
+	case isLoadErr:
+		f.databaseFailures.record(loadErr.error)
+		f.index.retryLater(queue)
+
+	default:
+		// Its retries would get the batches of healthy messages rejected.
+		if compat.IsBatchRejection(r.err) {
+			queue.rejections = maxSharedRejections
+		}
 		f.recordPublishFailure(r.err)
-		f.index.retryLater(r.queue)
-		return
-	}
-	f.index.requeue(r.queue)
-}
-
-// reportIfHung records a failure if an overdue run is still waiting for the publisher.
-func (f *keyedForwarder) reportIfHung(r *run) {
-	hasPendingMessage := int(r.collected) < len(r.entries)
-	if !r.isAbandoned() && r.isOverdue() && hasPendingMessage {
-		f.recordPublishFailure(messageError{offset: r.entries[r.collected].Offset, err: errPublisherHung})
+		f.index.retryLater(queue)
 	}
 }
 
-// checkBrokerHealth records a failure if hung calls have used up all the runs, and a recovery once
-// no ordering key is hanging or being retried.
-func (f *keyedForwarder) checkBrokerHealth() {
-	allRunsHang := len(f.runs) == maxRuns && time.Since(f.lastRunStart()) >= dialect.LeaseDuration
-	if allRunsHang {
-		f.recordPublishFailure(errAllRunsHang)
-		return
+// checkRuns frees expired messages and records a failure for each call that hangs. It records a
+// recovery once no ordering key is hanging or being retried.
+func (f *keyedForwarder) checkRuns() {
+	now := time.Now()
+	isStuck := f.index.hasPendingRetries()
+
+	for r := range f.runs {
+		if r.isAbandoned() {
+			continue
+		}
+		f.senders.closeIfExpired(r, now)
+
+		id, sentAt := f.senders.inFlight(r)
+		isHung := !sentAt.IsZero() && now.Sub(sentAt) >= dialect.LeaseDuration
+		if isHung {
+			f.recordPublishFailure(messageError{offset: id.Offset, err: errPublisherHung})
+		}
+		isStuck = isStuck || isHung || r.queue.isRetrying()
 	}
 
-	if !f.index.hasPendingRetries() && !slices.ContainsFunc(f.runs, (*run).isStuck) {
+	lastSentAt, areAllBusy := f.senders.lastSend()
+	switch {
+	case areAllBusy && now.Sub(lastSentAt) >= dialect.LeaseDuration:
+		f.recordPublishFailure(fmt.Errorf("all %d %w", f.senders.limit, errAllSendersHang))
+	case !isStuck:
 		f.brokerFailures.resolve()
 	}
 }
@@ -90,12 +103,17 @@ func (f *keyedForwarder) recordPublishFailure(err error) {
 	f.brokerFailures.record(err)
 }
 
-// waitForRuns collects the runs until they have all ended, the deadline passes or ctx is canceled.
-func (f *keyedForwarder) waitForRuns(ctx context.Context, deadline time.Time) {
+// stopRuns keeps the runs from sending further messages. It then collects them until they have all
+// ended, the deadline passes or ctx is canceled.
+func (f *keyedForwarder) stopRuns(ctx context.Context, deadline time.Time) {
+	for r := range f.runs {
+		f.senders.close(r)
+	}
+
 	f.collectRuns()
 	for len(f.runs) > 0 && ctx.Err() == nil && time.Now().Before(deadline) {
 		select {
-		case <-f.runEnded:
+		case <-f.senders.progressed:
 		case <-time.After(time.Until(deadline)):
 		case <-ctx.Done():
 		}
@@ -105,16 +123,21 @@ func (f *keyedForwarder) waitForRuns(ctx context.Context, deadline time.Time) {
 
 // abandonRuns cancels every run and empties its queue, so that its result can't affect a new index.
 func (f *keyedForwarder) abandonRuns() {
-	for _, r := range f.runs {
-		r.abandon()
+	for r := range f.runs {
+		f.abandon(r)
 		r.queue.entries = nil
 	}
 }
 
-// lastRunStart returns when the newest active run started, or the zero time if there is none.
-func (f *keyedForwarder) lastRunStart() time.Time {
-	if len(f.runs) == 0 {
-		return time.Time{}
+// abandonIfDeleted abandons a run whose message has left the table while it's in flight, and reports
+// whether it has. The publisher may never return, and the key's other messages no longer have to wait
+// for it.
+func (f *keyedForwarder) abandonIfDeleted(r *run, isDeleted func(dialect.RowID) bool) bool {
+	id, sentAt := f.senders.inFlight(r)
+	if sentAt.IsZero() || !isDeleted(id) {
+		return false
 	}
-	return f.runs[len(f.runs)-1].startedAt
+
+	f.abandon(r)
+	return true
 }

@@ -13,16 +13,19 @@ type pollPlan struct {
 	needsFirstOffset bool
 	needsScanStep    bool
 
-	// runs lists the runs to load messages for.
-	runs []*run
+	// loads lists the messages to load for the runs, and budget is what's left after them.
+	loads  []queuedEntry
+	budget budget
 }
 
 // pollResult is the outcome of a poll. Its other fields are set only if hasLease is true.
 type pollResult struct {
 	hasLease bool
 
-	// runs lists the runs that have their messages and are ready to start.
-	runs []*run
+	// loaded has those of the planned messages that still exist and aren't oversized.
+	planned []queuedEntry
+	loaded  []dialect.Message
+	budget  budget
 
 	// scanStep is nil if the poll didn't scan the table.
 	scanStep *scanStep
@@ -56,13 +59,14 @@ func (f *keyedForwarder) poll(ctx context.Context, isPass bool) (pollResult, err
 
 	// Decide on the scan first. Promoted retries count as ready queues, and could make it look
 	// unnecessary.
-	plan.needsScanStep = isPass || f.index.needsScanStep()
+	plan.needsScanStep = isPass || f.needsScanStep()
 	f.index.promoteDueRetries()
-	plan.runs = f.planRuns()
+	plan.loads, plan.budget = f.planLoads()
+	f.hasLowRun = false
 
 	// The lease holder knows from its index that messages are waiting. Only a drain needs to know
 	// which one is first.
-	isBusy := f.hasLease() && f.tableState == tableHasMessages && len(plan.runs) > 0
+	isBusy := f.hasLease() && f.tableState == tableHasMessages && len(plan.loads) > 0
 	if isBusy && !f.isDraining() {
 		plan.needsFirstOffset = false
 	}
@@ -94,11 +98,12 @@ func (f *keyedForwarder) executePlan(ctx context.Context, conn *sql.Conn, plan p
 		return pollResult{}, err
 	}
 
-	if err := f.loadRuns(ctx, conn, plan.runs); err != nil {
+	result := pollResult{hasLease: true, planned: plan.loads, budget: plan.budget}
+	result.loaded, err = f.load(ctx, conn, plan.loads)
+	if err != nil {
 		return pollResult{}, err
 	}
 
-	result := pollResult{hasLease: true, runs: plan.runs}
 	if plan.needsScanStep {
 		result.scanStep, err = f.index.readStep(ctx, f.outbox.dialect, conn, waiting)
 		if err != nil {
@@ -108,21 +113,17 @@ func (f *keyedForwarder) executePlan(ctx context.Context, conn *sql.Conn, plan p
 	return result, nil
 }
 
-// loadRuns fills in the messages of all the planned runs with a single query.
-func (f *keyedForwarder) loadRuns(ctx context.Context, conn *sql.Conn, runs []*run) error {
-	var offsets []int64
-	for _, r := range runs {
-		offsets = append(offsets, dialect.OffsetsOf(r.entries)...)
+// load reads the planned messages with a single query, apart from oversized ones.
+func (f *keyedForwarder) load(ctx context.Context, conn *sql.Conn, planned []queuedEntry) ([]dialect.Message, error) {
+	offsets := make([]int64, 0, len(planned))
+	for _, e := range planned {
+		if !isOversized(e.Entry) {
+			offsets = append(offsets, e.Offset)
+		}
 	}
 	if len(offsets) == 0 {
-		return nil
+		return nil, nil
 	}
 
-	messages, err := f.outbox.dialect.Load(ctx, conn, offsets)
-	if err != nil {
-		return err
-	}
-
-	setMessages(runs, messages)
-	return nil
+	return f.outbox.dialect.Load(ctx, conn, offsets)
 }

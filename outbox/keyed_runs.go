@@ -1,188 +1,230 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
-	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/outbox/internal/dialect"
 )
 
+// This file decides which messages are in memory. A message is either kept from the scan, which has
+// loaded it to compute its ordering key, or loaded again shortly before its turn.
+
 const (
-	// maxRuns is how many ordering keys can be published at once.
-	maxRuns = 128
+	// defaultSenders is how many ordering keys are published at once. A publisher that carries
+	// concurrent calls on one connection gets multiplexedSenders instead, since only those let it form
+	// large batches. Any other may need a connection for each call.
+	defaultSenders     = 128
+	multiplexedSenders = 1024
 
-	// maxRunMessages and maxRunBytes limit the size of a run. A message over maxRunBytes counts as
-	// large, and gets a run to itself.
-	maxRunMessages = 16
-	maxRunBytes    = dialect.MaxBatchBytes / maxRuns
+	// maxLoadedMessages limits the messages that all runs have together, and maxRunMessages those of one.
+	maxLoadedMessages = 4096
+	maxRunMessages    = 256
 
-	// maxLargeBytes is the memory budget shared by runs of large messages. It's separate so that a
-	// large message that hangs doesn't take memory away from small ones.
+	// firstRunMessages is how many messages are loaded for an ordering key until its pace is known.
+	// After that, it gets enough for readAheadTime, so that they don't expire first.
+	firstRunMessages = 16
+	readAheadTime    = outboxes.FreshFor / 4
+
+	// A message over maxSmallSize counts as large. The two kinds have separate memory budgets, so that
+	// a large message that hangs doesn't take memory away from small ones.
+	maxSmallSize  = 64 << 10
+	maxSmallBytes = 16 << 20
 	maxLargeBytes = 32 << 20
-
-	// maxRunTime is the age at which a run stops after its current message. The remaining ones then
-	// have to be read again, in case an operator has discarded any.
-	maxRunTime = outboxes.FreshFor
 )
 
-// run is a goroutine that publishes the first few messages of one ordering key, in order. It never
-// touches the index or the database. Instead, it records its progress in atomic fields, which the
-// [keyedForwarder]'s main loop collects.
-type run struct {
-	queue   *keyQueue
-	entries []dialect.Entry
-
-	// messages has an element for each entry. It's the zero value if that message has been deleted
-	// since it was indexed.
-	messages []dialect.Message
-
-	// largeBytes is the run's share of maxLargeBytes, which is zero if its messages are small.
-	largeBytes int
-
-	startedAt time.Time
-
-	// cancel stops the run and cancels the context of its in-flight message.
-	cancel context.CancelFunc
-
-	// completed counts the messages that the run has published or skipped, and collected counts
-	// those that the main loop has processed.
-	completed atomic.Int32
-	collected int32
-
-	// err is the run's result. It must not be read until hasEnded is true.
-	err      error
-	hasEnded atomic.Bool
+func isLarge(e dialect.Entry) bool {
+	return e.Size > maxSmallSize
 }
 
-// setMessages gives each run its messages from those that a poll has loaded, and reports whether
-// all of them were there. The stamps rule out any newer message that reuses an offset.
-func setMessages(runs []*run, loaded []dialect.Message) bool {
-	byID := make(map[dialect.RowID]dialect.Message, len(loaded))
-	for _, stored := range loaded {
-		byID[stored.RowID] = stored
+// isOversized reports whether a message takes so long to load that its sender has to do that, rather
+// than the main loop that serves all ordering keys.
+func isOversized(e dialect.Entry) bool {
+	return e.Size > dialect.MaxBatchBytes
+}
+
+// budget admits messages to memory.
+type budget struct {
+	load
+
+	// isLargeWaiting is set once a run's first message has been turned down for being large. No other
+	// large message may take its place, or smaller ones could overtake it forever.
+	isLargeWaiting bool
+}
+
+// admitFirst admits the first message of a new run.
+func (b *budget) admitFirst(e dialect.Entry) bool {
+	fits := b.smallBytes+e.Size <= maxSmallBytes
+	if isLarge(e) {
+		// A message that exceeds the whole budget still has to go out eventually.
+		fits = !b.isLargeWaiting && (b.largeBytes == 0 || b.largeBytes+e.Size <= maxLargeBytes)
+		b.isLargeWaiting = !fits
 	}
 
-	isComplete := true
-	for _, r := range runs {
-		r.messages = make([]dialect.Message, len(r.entries))
-		for i, e := range r.entries {
-			r.messages[i] = byID[e.RowID]
-			isComplete = isComplete && r.messages[i].Exists()
+	if fits {
+		b.runs++
+		b.add(e, 1)
+	}
+	return fits
+}
+
+// admitAhead admits a message that waits behind another. Those get only half of the memory, which
+// leaves room for other ordering keys to start.
+func (b *budget) admitAhead(e dialect.Entry) bool {
+	fits := b.smallBytes+e.Size <= maxSmallBytes/2
+	if isLarge(e) {
+		fits = !b.isLargeWaiting && b.largeBytes+e.Size <= maxLargeBytes/2
+	}
+
+	fits = fits && b.messages < maxLoadedMessages
+	if fits {
+		b.add(e, 1)
+	}
+	return fits
+}
+
+// queuedEntry is an entry along with its queue.
+type queuedEntry struct {
+	dialect.Entry
+
+	queue *keyQueue
+}
+
+// planLoads returns the messages to load for the ready queues that can start, and for the runs that
+// are getting low. It changes no state, so the plan can be dropped if the poll fails.
+func (f *keyedForwarder) planLoads() (planned []queuedEntry, _ budget) {
+	b := budget{load: f.senders.currentLoad()}
+
+	for _, queue := range f.index.ready {
+		if b.runs >= f.senders.limit {
+			break
+		}
+		if len(queue.entries) > 0 && b.admitFirst(queue.entries[0]) {
+			planned = append(planned, queuedEntry{Entry: queue.entries[0], queue: queue})
 		}
 	}
-	return isComplete
+
+	share := maxLoadedMessages / max(b.runs, 1)
+	planAhead := func(queue *keyQueue, from int) {
+		to := min(len(queue.entries), queue.wantedMessages(), share)
+		for i := from; i < to && b.admitAhead(queue.entries[i]); i++ {
+			planned = append(planned, queuedEntry{Entry: queue.entries[i], queue: queue})
+		}
+	}
+
+	starting := len(planned)
+	for _, first := range planned[:starting] {
+		planAhead(first.queue, 1)
+	}
+
+	// Runs have to end while other ordering keys are waiting for a sender.
+	if starting < len(f.index.ready) && b.runs >= f.senders.limit {
+		return planned, b
+	}
+	for r := range f.runs {
+		if r.isLow(share) {
+			planAhead(r.queue, r.handed)
+		}
+	}
+	return planned, b
 }
 
-// abandon cancels the run and frees its queue without waiting for the publisher, which may never
-// return. The run counts toward maxRuns until it ends.
-func (r *run) abandon() {
+// isLow reports whether a run has used up half of its messages, and its queue has more.
+func (r *run) isLow(share int) bool {
+	return !r.isAbandoned() && r.handed < len(r.queue.entries) && r.handed <= min(r.queue.wantedMessages(), share)/2
+}
+
+// wantedMessages returns how many messages the queue's run should have in memory.
+func (q *keyQueue) wantedMessages() int {
+	// A message that has failed will probably fail again.
+	if q.isRetrying() || q.rejections > 0 {
+		return 1
+	}
+	return cmp.Or(int(q.pace), firstRunMessages)
+}
+
+// notePace records how long one of the queue's messages took to publish.
+func (q *keyQueue) notePace(took time.Duration) {
+	q.pace = int32(min(max(readAheadTime/max(took, 1), 1), maxRunMessages))
+}
+
+// handPlanned gives the runs the messages that a poll has loaded for them. The stamps rule out any
+// newer message that reuses an offset.
+func (f *keyedForwarder) handPlanned(ctx context.Context, planned []queuedEntry, loaded []dialect.Message, readAt time.Time) {
+	byID := make(map[dialect.RowID]*dialect.Message, len(loaded))
+	for i := range loaded {
+		byID[loaded[i].RowID] = &loaded[i]
+	}
+
+	for _, e := range planned {
+		m := loadedMessage{entry: e.Entry, expiresAt: readAt.Add(outboxes.FreshFor)}
+		if stored := byID[e.RowID]; stored != nil {
+			m.Message = *stored
+		}
+		f.hand(ctx, e.queue, m)
+	}
+	f.index.pruneReady()
+}
+
+// handScanned keeps the messages that the scan has just indexed if their turn is near, which saves
+// loading them again. They may have to wait for a sender, but never overtake an ordering key that's
+// already waiting for one.
+func (f *keyedForwarder) handScanned(ctx context.Context, scanned []scannedMessage, readAt time.Time, b budget, isCrowded bool) {
+	for _, m := range scanned {
+		queue, r := m.queue, m.queue.run
+
+		switch {
+		case isCrowded || !queue.isNext(m.RowID) || r == nil && queue.isRetrying():
+			continue
+		case r == nil && (b.runs >= maxLoadedMessages || !b.admitFirst(m.Entry)):
+			continue
+		case r != nil && (r.handed >= maxRunMessages || !b.admitAhead(m.Entry)):
+			continue
+		}
+		f.hand(ctx, queue, loadedMessage{Message: m.Message, entry: m.Entry, expiresAt: readAt.Add(outboxes.FreshFor)})
+	}
+	f.index.pruneReady()
+}
+
+// hand adds a message to its queue's run, which it starts if necessary. It drops a message unless the
+// run has been given all those ahead of it. Canceling ctx interrupts the message while it's in flight.
+func (f *keyedForwarder) hand(ctx context.Context, queue *keyQueue, m loadedMessage) {
+	if !queue.isNext(m.entry.RowID) {
+		return
+	}
+
+	if queue.run == nil {
+		r := &run{queue: queue, goesAlone: queue.rejections >= maxSharedRejections}
+		r.ctx, r.cancel = context.WithCancel(ctx)
+		queue.run = r
+		f.runs[r] = true
+	}
+	if f.senders.add(queue.run, m) {
+		queue.run.handed++
+	}
+}
+
+// isNext reports whether id is the first message that the queue's run hasn't been given.
+func (q *keyQueue) isNext(id dialect.RowID) bool {
+	next := 0
+	if q.run != nil {
+		next = q.run.handed
+	}
+	return next < len(q.entries) && q.entries[next].RowID == id
+}
+
+// abandon cancels a run and frees its queue without waiting for the publisher, which may never
+// return. The run keeps its sender until then.
+func (f *keyedForwarder) abandon(r *run) {
+	f.senders.close(r)
 	r.cancel()
-	r.queue.run = nil
+	if !r.isAbandoned() {
+		r.queue.run = nil
+	}
 }
 
 func (r *run) isAbandoned() bool {
 	return r.queue.run != r
-}
-
-func (r *run) isOverdue() bool {
-	return time.Since(r.startedAt) >= dialect.LeaseDuration
-}
-
-// isStuck reports whether the run's ordering key is blocked by a message that has failed or is
-// hanging.
-func (r *run) isStuck() bool {
-	return !r.isAbandoned() && (r.queue.isRetrying() || r.isOverdue())
-}
-
-// planRuns returns a run for each ready queue that fits within the concurrency and memory limits.
-// It changes no state, so the runs can be dropped if the poll fails.
-func (f *keyedForwarder) planRuns() []*run {
-	totalLargeBytes := 0
-	for _, r := range f.runs {
-		totalLargeBytes += r.largeBytes
-	}
-
-	var planned []*run
-	for _, queue := range f.index.ready {
-		if len(f.runs)+len(planned) == maxRuns {
-			break
-		}
-
-		largeBytes := 0
-		if queue.startsWithLargeMessage() {
-			// Count the message even if it has to wait, or smaller ones could overtake it forever.
-			largeBytes = queue.entries[0].Size
-			totalLargeBytes += largeBytes
-
-			// A message that exceeds the whole budget still has to go out eventually.
-			isOnlyLargeMessage := totalLargeBytes == largeBytes
-			if totalLargeBytes > maxLargeBytes && !isOnlyLargeMessage {
-				continue
-			}
-		}
-
-		// The run needs its own copy, because a scan can remove entries from the queue.
-		entries := slices.Clone(dialect.EntriesWithin(queue.entries, maxRunMessages, maxRunBytes))
-		planned = append(planned, &run{queue: queue, entries: entries, largeBytes: largeBytes})
-	}
-	return planned
-}
-
-// startRuns starts a goroutine for each run. Canceling ctx stops the runs after their current
-// message, while canceling graceCtx interrupts that message too.
-func (f *keyedForwarder) startRuns(ctx, graceCtx context.Context, runs []*run) {
-	for _, r := range runs {
-		msgCtx, cancel := context.WithCancel(graceCtx)
-		r.cancel = cancel
-		r.startedAt = time.Now()
-		r.queue.run = r
-
-		go func() {
-			defer cancel()
-
-			r.err = f.publishRun(ctx, msgCtx, r)
-			r.hasEnded.Store(true)
-			notify(f.runEnded)
-		}()
-	}
-
-	f.runs = append(f.runs, runs...)
-	f.index.removeRunningFromReady()
-}
-
-// publishRun publishes a run's messages until one fails, time runs out, or either context is
-// canceled.
-func (f *keyedForwarder) publishRun(ctx, msgCtx context.Context, r *run) error {
-	for i, stored := range r.messages {
-		isOutOfTime := i > 0 && time.Since(r.startedAt) >= maxRunTime
-		if ctx.Err() != nil || msgCtx.Err() != nil || isOutOfTime {
-			break
-		}
-
-		if stored.Exists() {
-			if err := f.publishMessage(msgCtx, stored); err != nil {
-				return messageError{offset: stored.Offset, err: err}
-			}
-			f.hasPublished.Store(true)
-		}
-		r.completed.Add(1)
-	}
-
-	return nil //nolint:nilerr // A run that was stopped hasn't failed.
-}
-
-func (f *keyedForwarder) publishMessage(ctx context.Context, stored dialect.Message) error {
-	topic, msg, err := decodeMessage(stored)
-	if err != nil {
-		return err
-	}
-
-	// The extra goroutine protects the run from a publisher that panics or calls runtime.Goexit.
-	if err := <-f.publishAsync(ctx, topic, msg); err != nil {
-		return wrapPublishError(topic, msg, err)
-	}
-	return nil
 }

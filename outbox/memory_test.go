@@ -12,24 +12,28 @@ import (
 func TestRunsCountBytes(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct{ running, sizes, want []int }{
-		"small messages":          {nil, []int{1, 30 << 10}, []int{16, 2}},
-		"large messages":          {nil, []int{15 << 20, 15 << 20, 15 << 20, 1}, []int{1, 1, 16}},
-		"one above the limit":     {nil, []int{40 << 20, 1 << 20}, []int{1}},
-		"beside a large one":      {[]int{40 << 20}, []int{1 << 20, 1}, []int{16}},
-		"behind one that waits":   {[]int{1 << 20}, []int{40 << 20, 1 << 20}, nil},
-		"beside many other calls": {make([]int, 127), []int{1, 1}, []int{16}},
+		"small messages":           {nil, []int{1, 30 << 10}, []int{16, 16}},
+		"beside many small ones":   {slices.Repeat([]int{64 << 10}, 125), []int{64 << 10, 64 << 10}, []int{2, 1}},
+		"large messages":           {nil, []int{15 << 20, 15 << 20, 15 << 20, 1}, []int{1, 1, 0, 16}},
+		"large ones are read once": {nil, []int{5 << 20}, []int{3}},
+		"one above the limit":      {nil, []int{40 << 20, 1 << 20}, []int{1, 0}},
+		"beside a large one":       {[]int{40 << 20}, []int{1 << 20, 1}, []int{0, 16}},
+		"behind one that waits":    {[]int{1 << 20}, []int{40 << 20, 1 << 20}, []int{0, 0}},
+		"beside many other calls":  {make([]int, 127), []int{1, 1}, []int{16, 0}},
 	} {
-		var k keyedForwarder
+		k := keyedForwarder{senders: &senders{limit: defaultSenders}}
 		for _, size := range test.running {
-			k.runs = append(k.runs, &run{largeBytes: size})
+			k.senders.load.runs++
+			k.senders.load.add(dialect.Entry{Size: size}, 1)
 		}
 		for _, size := range test.sizes {
 			k.index.ready = append(k.index.ready, &keyQueue{entries: slices.Repeat([]dialect.Entry{{Size: size}}, 20)})
 		}
 
-		var got []int
-		for _, r := range k.planRuns() {
-			got = append(got, len(r.entries))
+		got := make([]int, len(test.sizes))
+		planned, _ := k.planLoads()
+		for _, e := range planned {
+			got[slices.Index(k.index.ready, e.queue)]++
 		}
 
 		require.Equal(t, test.want, got, name)

@@ -277,6 +277,7 @@ func TestShutdownWaitsForNoLaterBacklog(t *testing.T) {
 				s.storeQuietly(t, make([]string, 105)...)
 				<-time.After(outbox.PollInterval * 3 / 2)
 			}
+			<-time.After(outbox.PassInterval)
 			return nil
 		}
 		job := s.startJob(t, broker, byPayload)

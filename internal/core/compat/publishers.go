@@ -3,11 +3,13 @@ package compat
 import (
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/limits"
 )
 
@@ -94,6 +96,30 @@ func brokerOf(pub message.Publisher) string {
 		return ""
 	}
 	return match[1] + match[2]
+}
+
+// multiplexingTypes matches the publishers that carry concurrent calls on one connection or channel.
+var multiplexingTypes = regexp.MustCompile(`^github\.com/(ThreeDotsLabs/watermill-kafka/.*\.Publisher|` +
+	`watermill-idempotency/idempotency/amqpmessage\.publisher)$`)
+
+// Multiplexes reports whether a call to pub is known to cost its broker no connection or channel.
+func Multiplexes(pub message.Publisher) bool {
+	return !slices.ContainsFunc(innermost(reflect.ValueOf(pub), 0), func(v reflect.Value) bool {
+		return !v.IsValid() || !multiplexingTypes.MatchString(v.Type().PkgPath()+"."+v.Type().Name())
+	})
+}
+
+// batchRejections are the codes with which Kafka rejects a whole batch for its size or for one of its
+// records: CORRUPT_MESSAGE, MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE, INVALID_TIMESTAMP and INVALID_RECORD.
+var batchRejections = []int64{2, 10, 18, 32, 87}
+
+// IsBatchRejection reports whether err wraps one of those codes, as a sarama.KError.
+func IsBatchRejection(err error) bool {
+	return slices.ContainsFunc(drivers.Causes(err), func(err error) bool {
+		v := reflect.ValueOf(err)
+		isKafkaError := v.CanInt() && v.Type().Name() == "KError" && strings.HasSuffix(v.Type().PkgPath(), "/sarama")
+		return isKafkaError && slices.Contains(batchRejections, v.Int())
+	})
 }
 
 // innermost returns the publishers inside v that wrap no other, or else v itself. The zero Value
