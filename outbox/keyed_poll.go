@@ -53,7 +53,12 @@ func (f *keyedForwarder) poll(ctx context.Context, isPass bool) (pollResult, err
 		plan.needsFirstOffset = f.tableState == tableUnknown
 	}
 
-	if err := f.outbox.claim(ctx); err != nil {
+	// Claiming a table that has no owner takes queries, and only a pass can find a new owner's messages.
+	err := f.outbox.checkOwner()
+	if isPass || !f.hasLease() {
+		err = f.outbox.claim(ctx)
+	}
+	if err != nil {
 		return pollResult{}, err
 	}
 
@@ -72,7 +77,7 @@ func (f *keyedForwarder) poll(ctx context.Context, isPass bool) (pollResult, err
 	}
 
 	var result pollResult
-	err := f.deletePublishedThen(ctx, func(conn *sql.Conn) error {
+	err = f.deletePublishedThen(ctx, func(conn *sql.Conn) error {
 		var err error
 		result, err = f.executePlan(ctx, conn, plan)
 		return err

@@ -82,6 +82,7 @@ type senders struct {
 	mu sync.Mutex
 
 	goroutines int
+	isGrowing  bool
 	waiting    []*run
 	load       load
 
@@ -135,13 +136,27 @@ func (s *senders) add(r *run, m loadedMessage) (ok bool) {
 		r.isActive = true
 		s.load.runs++
 		s.waiting = append(s.waiting, r)
-
-		if s.goroutines < s.limit {
-			s.goroutines++
-			go s.work()
-		}
+		s.growLocked()
 	}
 	return true
+}
+
+// growLocked starts a goroutine if a run is waiting for one. That goroutine starts the next, since the
+// main loop would otherwise have to wait its turn behind hundreds of them.
+func (s *senders) growLocked() {
+	if len(s.waiting) == 0 || s.isGrowing || s.goroutines == s.limit {
+		return
+	}
+	s.goroutines++
+	s.isGrowing = true
+
+	go func() {
+		s.mu.Lock()
+		s.isGrowing = false
+		s.mu.Unlock()
+
+		s.work()
+	}()
 }
 
 // collect returns the messages that have finished since the last call, and the runs that have ended.
@@ -251,6 +266,7 @@ func (s *senders) takeNext() (_ *run, _ loadedMessage, goesAlone bool) {
 		now := time.Now()
 		if len(r.messages) > 0 && now.Before(r.messages[0].expiresAt) && !wait.IsClosed(s.stop) {
 			r.sentAt, s.lastSentAt = now, now
+			s.growLocked()
 			return r, r.messages[0], r.goesAlone
 		}
 		s.closeLocked(r)
