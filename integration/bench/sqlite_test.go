@@ -15,6 +15,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
+const sqliteSettings = "?_pragma=journal_mode(WAL)&_pragma=busy_timeout(5000)&_txlock=immediate"
+
 var sqliteStatements = backendSQL{
 	insertLabel: "insert into label values (?)",
 	sessions:    "select 0 where false",
@@ -27,8 +29,7 @@ var sqliteStatements = backendSQL{
 func openSQLiteBackend(b *testing.B) *backend {
 	b.Helper()
 
-	const settings = "?_pragma=journal_mode(WAL)&_pragma=busy_timeout(5000)&_txlock=immediate"
-	source := filepath.Join(b.TempDir(), "shop.db") + settings
+	source := filepath.Join(b.TempDir(), "shop.db") + sqliteSettings
 	admin, err := sql.Open("sqlite", source)
 	require.NoError(b, err)
 	b.Cleanup(func() { require.NoError(b, admin.Close()) })
