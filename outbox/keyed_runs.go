@@ -133,7 +133,8 @@ func (f *keyedForwarder) planLoads() (planned []queuedEntry, _ budget) {
 
 // isLow reports whether a run has used up half of its messages, and its queue has more.
 func (r *run) isLow(share int) bool {
-	return !r.isAbandoned() && r.handed < len(r.queue.entries) && r.handed <= min(r.queue.wantedMessages(), share)/2
+	isOpen := !r.isAbandoned() && !r.hasRefused
+	return isOpen && r.handed < len(r.queue.entries) && r.handed <= min(r.queue.wantedMessages(), share)/2
 }
 
 // wantedMessages returns how many messages the queue's run should have in memory.
@@ -203,6 +204,8 @@ func (f *keyedForwarder) hand(ctx context.Context, queue *keyQueue, m loadedMess
 	}
 	if f.senders.add(queue.run, m) {
 		queue.run.handed++
+	} else {
+		queue.run.hasRefused = true
 	}
 }
 

@@ -26,9 +26,10 @@ type loadedMessage struct {
 // it meanwhile, so that the key doesn't have to wait for the database.
 type run struct {
 	// These fields belong to the main loop. handed is how many of the queue's first entries the run has
-	// been given.
-	queue  *keyQueue
-	handed int
+	// been given, and hasRefused is set once it has turned one down for being closed.
+	queue      *keyQueue
+	handed     int
+	hasRefused bool
 
 	// ctx is canceled when the run is abandoned.
 	ctx    context.Context //nolint:containedctx // Any of the senders may continue the run.
