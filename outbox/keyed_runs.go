@@ -3,6 +3,8 @@ package outbox
 import (
 	"cmp"
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
@@ -123,18 +125,25 @@ func (f *keyedForwarder) planLoads() (planned []queuedEntry, _ budget) {
 	if starting < len(f.index.ready) && b.runs >= f.senders.limit {
 		return planned, b
 	}
-	for r := range f.runs {
-		if r.isLow(share) {
+
+	// Filling up all runs as soon as one is low saves a poll for each of the others.
+	runs := slices.DeleteFunc(slices.Collect(maps.Keys(f.runs)), func(r *run) bool { return !r.takesMore() })
+	if slices.ContainsFunc(runs, func(r *run) bool { return r.isLow(share) }) {
+		for _, r := range runs {
 			planAhead(r.queue, r.handed)
 		}
 	}
 	return planned, b
 }
 
-// isLow reports whether a run has used up half of its messages, and its queue has more.
+// takesMore reports whether a run's queue has further messages that it could be given.
+func (r *run) takesMore() bool {
+	return !r.isAbandoned() && !r.hasRefused && r.handed < len(r.queue.entries)
+}
+
+// isLow reports whether a run has used up half of its messages, and takes more.
 func (r *run) isLow(share int) bool {
-	isOpen := !r.isAbandoned() && !r.hasRefused
-	return isOpen && r.handed < len(r.queue.entries) && r.handed <= min(r.queue.wantedMessages(), share)/2
+	return r.takesMore() && r.handed <= min(r.queue.wantedMessages(), share)/2
 }
 
 // wantedMessages returns how many messages the queue's run should have in memory.
