@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/metadata"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
@@ -20,7 +21,7 @@ import (
 // nothing.
 var ErrCannotRepair = errors.New("the database refused the change")
 
-// Repair is a change that keeps a message's UUID and metadata, and so its event ID.
+// Repair is a change that keeps a message's UUID. The caller sees to it that the event ID stays too.
 type Repair struct {
 	// Moves sets the message aside or, if it's set aside, puts it at the end of its outbox. Otherwise,
 	// the message keeps its place, where forwarders read it again before each attempt.
@@ -29,6 +30,9 @@ type Repair struct {
 	// Topic and Payload replace the message's own, unless they're empty.
 	Topic   string
 	Payload []byte
+
+	// Metadata is applied to the message's own metadata.
+	Metadata metadata.Edit
 }
 
 // lockedMessage is a message that a transaction is about to repair.
@@ -125,7 +129,7 @@ func (t *Tables) lockAndEdit(
 		}
 
 		var err error
-		if repair.Topic != "" || len(repair.Payload) > 0 {
+		if repair.Topic != "" || len(repair.Payload) > 0 || len(repair.Metadata) > 0 {
 			current.envelope, err = repair.edit(envelope)
 		}
 		locked = append(locked, current)
@@ -142,6 +146,7 @@ func (r Repair) edit(envelope Envelope) ([]byte, error) {
 	if len(r.Payload) > 0 {
 		envelope.Payload = r.Payload
 	}
+	envelope.Metadata = r.Metadata.Apply(envelope.Metadata)
 	return envelope.Encode()
 }
 
