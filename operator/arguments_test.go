@@ -36,6 +36,43 @@ func TestSuggestedCommandTellsNULFromItsEscape(t *testing.T) {
 	}
 }
 
+// A script leaves out a value when one of its variables is unset.
+func TestNoFlagTakesAnotherAsItsValue(t *testing.T) {
+	t.Parallel()
+	list, err := help(t, "--help")
+	require.NoError(t, err)
+	flags := regexp.MustCompile(`(?m)^  -(-[a-z-]+) [A-Z]`).FindAllStringSubmatch(list, -1)
+	require.Greater(t, len(flags), 5)
+
+	for _, flag := range flags {
+		for _, name := range []string{flag[1], "-" + flag[1]} {
+			for _, next := range []string{"--yes", "-yes", "--unknown", "--", "-"} {
+				_, err := help(t, "resend", "idempotency_outbox_aside", name, next, "1")
+
+				require.ErrorContains(t, err, name+" needs a value, but is followed by")
+			}
+		}
+	}
+
+	text, err := help(t, "resend", "--to", "--help")
+	require.NoError(t, err)
+	require.Contains(t, text, "Usage:")
+}
+
+func TestSuggestedCommandsPassATopicThatStartsWithADash(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.BlockOutbox(t, "--yes")
+
+	for _, name := range []string{"set-aside", "resend"} {
+		command := regexp.MustCompile(name + ` \S+ '?--topic.*`).FindString(s.run(t, "status"))
+		require.Contains(t, s.run(t, shellWords(t, command)...), "1 message.")
+	}
+	s.run(t, "correct-outbox", "idempotency_outbox", "--topic=--yes", "--to=-labels")
+
+	require.Equal(t, "-labels", s.waitingMessage(t).Topic)
+}
+
 func (s *site) storeAside(t *testing.T, topic string) {
 	t.Helper()
 	envelope, err := json.Marshal(outboxes.Envelope{Topic: topic, UUID: "1"})

@@ -28,7 +28,8 @@ func Format(args ...string) string {
 	return FormatWithFlags(args)
 }
 
-// FormatWithFlags is [Format] with flags, each of which is followed by its value if it has one.
+// FormatWithFlags is [Format] with flags, each of which is followed by its value if it has one. Use
+// [Flag] for a value that could start with a dash.
 func FormatWithFlags(args []string, flags ...string) string {
 	words := slices.Concat(args, flags)
 
@@ -42,6 +43,15 @@ func FormatWithFlags(args []string, flags ...string) string {
 		line = append(line, shellQuote(word))
 	}
 	return strings.Join(line, " ")
+}
+
+// Flag returns the words that pass a value to a flag. The CLI refuses a value that starts with a
+// dash unless it's attached.
+func Flag(name, value string) []string {
+	if strings.HasPrefix(value, "-") {
+		return []string{name + "=" + value}
+	}
+	return []string{name, value}
 }
 
 // Decode returns the words that were passed to [Format], given the arguments that the shell made

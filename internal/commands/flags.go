@@ -68,15 +68,7 @@ func newFlagSet(f *Flags) *flag.FlagSet {
 			}
 			return setOnce(&f.Token)(token)
 		})
-	set.Func("save", " FILE\twith --topic, first save the messages to a new file as JSON", func(path string) error {
-		// A file with such a name is hardly ever what the user meant. "-" usually stands for standard
-		// output, and if a script's variable is unset, the next flag takes its place.
-		if strings.HasPrefix(path, "-") {
-			return errors.New("--save needs a file name, and can't write to standard output; " +
-				"if the name really starts with a dash, put ./ in front of it")
-		}
-		return setOnce(&f.SavePath)(path)
-	})
+	set.Func("save", " FILE\twith --topic, first save the messages to a new file as JSON", setOnce(&f.SavePath))
 	set.BoolFunc("outbox", "[=NAME]\tinclude the default outbox or a named one; repeat the flag for each outbox",
 		func(name string) error {
 			switch name {
@@ -108,24 +100,29 @@ func setOnce(target *string) func(value string) error {
 func parseFlags(args []string) (flags Flags, words []string, firstErr error) {
 	set := newFlagSet(&flags)
 
-	// Package flag stops at the first word that isn't a flag, so parsing resumes after each such
-	// word.
+	// Package flag gets one flag at a time, since it would stop at the first other word, and take
+	// any word for a value.
 	for len(args) > 0 {
-		err := set.Parse(args)
-		consumed := len(args) - set.NArg()
+		word := args[0]
+		args = args[1:]
 
+		var err error
 		switch {
-		case err != nil:
-			firstErr = cmp.Or(firstErr, flagError(set, err))
-			consumed = max(consumed, 1)
-		case consumed == 0:
-			words = append(words, args[0])
-			consumed = 1
-		case args[consumed-1] == "--":
-			words = append(words, set.Args()...)
-			consumed = len(args)
+		case word == "--":
+			words, args = append(words, args...), nil
+		case word == "-" || !strings.HasPrefix(word, "-"):
+			words = append(words, word)
+		case len(args) == 0 || !needsValue(set, word):
+			err = flagError(set, set.Parse([]string{word}))
+		case strings.HasPrefix(args[0], "-"):
+			// If a script's variable is unset, the next flag takes its place.
+			err = fmt.Errorf("%s needs a value, but is followed by %q; check for an unset variable, "+
+				"or write %[1]s=VALUE if the value really starts with a dash", word, args[0])
+		default:
+			err = flagError(set, set.Parse([]string{word, args[0]}))
+			args = args[1:]
 		}
-		args = args[consumed:]
+		firstErr = cmp.Or(firstErr, err)
 	}
 
 	set.Visit(func(f *flag.Flag) {
@@ -137,8 +134,23 @@ func parseFlags(args []string) (flags Flags, words []string, firstErr error) {
 	return flags, words, firstErr
 }
 
-// flagError adds the likely fix to an error from package flag.
+// needsValue reports whether word is a flag whose value is the next word.
+func needsValue(set *flag.FlagSet, word string) bool {
+	f := set.Lookup(strings.TrimLeft(word, "-"))
+	if f == nil {
+		return false
+	}
+
+	_, isSwitch := f.Value.(interface{ IsBoolFlag() bool })
+	return !isSwitch
+}
+
+// flagError adds the likely fix to an error from package flag, which may be nil.
 func flagError(set *flag.FlagSet, err error) error {
+	if err == nil {
+		return nil
+	}
+
 	typed, isUnknown := strings.CutPrefix(err.Error(), "flag provided but not defined: -")
 	if !isUnknown {
 		return fmt.Errorf("%w; pass --help to list the flags", err)

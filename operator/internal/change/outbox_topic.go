@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/watermill-idempotency/idempotency/internal/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
@@ -88,7 +89,8 @@ func (d *TopicChange) checkRepair() error {
 	if d.ActionName == DiscardOutboxName {
 		return nil
 	}
-	if err := checkRepairSource(d.ActionName, d.Outbox, "--topic", d.Topic); err != nil || d.NewTopic == "" {
+	err := checkRepairSource(d.ActionName, d.Outbox, cmdline.Flag("--topic", d.Topic)...)
+	if err != nil || d.NewTopic == "" {
 		return err
 	}
 

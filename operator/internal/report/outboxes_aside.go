@@ -91,7 +91,8 @@ func (l *Lists) SetAsideAdvice() *outboxAdvice {
 
 	commands := []string{cmdline.Format("resend", first.Outbox, strconv.FormatInt(first.Number, 10))}
 	if first.Topic != "" {
-		commands = append(commands, cmdline.FormatWithFlags([]string{"resend", first.Outbox}, "--topic", first.Topic))
+		topic := cmdline.Flag("--topic", first.Topic)
+		commands = append(commands, cmdline.FormatWithFlags([]string{"resend", first.Outbox}, topic...))
 	}
 	return &outboxAdvice{
 		Problem:  "Someone has set " + display.Plural(len(l.SetAside), "message") + " aside.",
