@@ -80,6 +80,7 @@ func TestForgetSinceCautionsIfItFindsNoEvent(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
 	s.storePause(t, "shipper")
+	s.Exec(t, "insert into idempotency_claim values ('shipper', '1', '1999-01-01', 'orders')")
 
 	out, _ := s.answer(t, "", "forget", "shipper", since)
 

@@ -81,7 +81,14 @@ func purgeCalls(t *testing.T, d dbtest.Driver) {
 	require.NoError(t, json.Unmarshal([]byte(s.run("status", "--json")), &status))
 	require.Equal(t, 3, status.CallRecords)
 	require.Contains(t, s.run("changes", ""), "purge-calls")
-	require.Contains(t, s.run("purge-calls", "captur", "--older-than=30d"), "no calls are named captur.")
+
+	// A failed run mustn't make the next one succeed, whereas a purge of the last record must.
+	for _, yes := range []string{"--yes", "--yes", "--yes=false"} {
+		_, err := s.try("", "purge-calls", "captur", "--older-than=30d", yes)
+		require.ErrorContains(t, err, `no calls are named "captur"`)
+		s.run("purge-calls", "capture2", "--older-than=30d", yes)
+	}
+	require.False(t, s.hasCall("capture2", "O-3"))
 }
 
 // purgeCallsWaitsForUnfinishedEvents leaves an event unfinished 20 days ago, which keeps the calls of the 30 days before that.

@@ -19,6 +19,14 @@ func (t *Table) Now(ctx context.Context) (now time.Time, err error) {
 	return now, tables.WrapError("read the database's clock", err)
 }
 
+// HasCalls reports whether any call has the name.
+func (t *Table) HasCalls(ctx context.Context, name string) (bool, error) {
+	var p page
+	anyTime := t.tables.FormatTime(time.Now())
+	err := t.tables.Read(ctx, t.Statements.callPage, []any{anyTime, name, "", 1}, tables.EachRow(p.add))
+	return p.calls > 0, tables.WrapError("look for calls", err)
+}
+
 // PurgeCount is what [Table.PurgeCalls] has done with the calls of one name.
 type PurgeCount struct {
 	Deleted int64

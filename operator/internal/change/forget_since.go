@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/cmdline"
@@ -44,6 +45,21 @@ func PrepareForgetSince(ctx context.Context, w Writer, subscriberID string, sinc
 	}
 
 	return &ClaimRange{writer: w, databases: databases, SubscriberID: subscriberID, Since: since}, nil
+}
+
+// CheckSubscriber refuses a subscriber ID that the database doesn't know, unless an earlier run may
+// have deleted all its claims. Being paused proves nothing, since any ID can be paused.
+func (r *ClaimRange) CheckSubscriber(ctx context.Context) error {
+	store := backend.NewReader(r.writer.store)
+
+	return backend.WithTimeout(ctx, report.ExportTimeout, func(ctx context.Context) error {
+		records, err := report.ListChanges(ctx, store, r.SubscriberID, time.Time{}, report.MaxItems)
+		isForget := func(record audit.Change) bool { return record.Action == forgetSinceName || record.Action == ForgetName }
+		if err != nil || slices.ContainsFunc(records, isForget) {
+			return err
+		}
+		return report.CheckSubscriberExists(ctx, store, r.SubscriberID)
+	})
 }
 
 // Execute deletes the claims and logs the outcome. typedSince is the time as the user entered it.

@@ -57,7 +57,27 @@ func PreparePurgeCalls(ctx context.Context, w Writer, name string, age time.Dura
 	}
 
 	o := &OldCalls{name: name, age: age, writer: w, databases: databases}
+	if err := backend.WithTimeout(ctx, report.ExportTimeout, o.checkName); err != nil {
+		return nil, err
+	}
 	return o, backend.WithTimeout(ctx, report.ExportTimeout, o.findCutoff)
+}
+
+// checkName refuses a name that has no records, unless an earlier purge may have deleted them all.
+// Each purge renews that evidence in the audit log, and a refused one leaves none.
+func (o *OldCalls) checkName(ctx context.Context) error {
+	isPurge := func(record audit.Change) bool { return record.Action == purgeCallsName }
+
+	for _, db := range o.databases {
+		if hasCalls, err := db.Calls.HasCalls(ctx, o.name); hasCalls || err != nil {
+			return err
+		}
+		if records, err := db.Audit.Find(ctx, o.name, report.MaxItems); slices.ContainsFunc(records, isPurge) || err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: no calls are named %q, and none have been purged before; "+
+		"check that this is the Name of your idempotency.Call, and that the call has been made", ErrRefused, o.name)
 }
 
 // Count returns what [OldCalls.Execute] would do.

@@ -48,7 +48,8 @@ func (c *cli) PurgeCalls(ctx context.Context) error {
 func (c *cli) printPurge(verb string, calls *change.OldCalls, count ledger.PurgeCount) {
 	name := display.Line(c.line.Arg(0))
 	if count == (ledger.PurgeCount{}) {
-		fmt.Fprintf(c.out, "Caution: no calls are named %s. Check that this is the Name of your idempotency.Call.\n", name)
+		fmt.Fprintf(c.out, "Caution: no calls are named %s. Unless an earlier purge has deleted them all, "+
+			"check that this is the Name of your idempotency.Call.\n", name)
 		return
 	}
 
