@@ -103,7 +103,8 @@ func TestPageDoesNotEditWhatABrowserWouldChange(t *testing.T) {
 	for i, payload := range []string{"\xff", "a\x00", "a\rb", strings.Repeat("a", 1<<20+1)} {
 		s.stick(t, strconv.Itoa(i), "no rate", payload)
 		body := serve(t, operator.WithCorrections(operator.Handler(s.Store, anybody)), http.MethodGet, fmt.Sprint("?do=correct&of=billing&id=", i+1))
-		require.Contains(t, body, fmt.Sprintf("use &#34;idempotency correct billing &#43;%d FILE&#34; instead", i+1))
+		require.Contains(t, body, fmt.Sprintf("use <code>idempotency correct billing &#43;%d FILE</code>", i+1))
+		require.Contains(t, body, "\n</textarea>", "the field for the payload is empty")
 	}
 }
 

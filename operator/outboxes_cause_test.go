@@ -129,7 +129,7 @@ func TestOutboxErrorIsShownAsText(t *testing.T) {
 func TestOutboxCommandsCanBePasted(t *testing.T) {
 	t.Parallel()
 	withBlockedOutbox(t, "-it's $HOME", func(t *testing.T, s *site) {
-		const setTopicAside = `idempotency set-aside idempotency_outbox --topic '-it'\''s $HOME'`
+		const setTopicAside = `idempotency set-aside idempotency_outbox '--topic=-it'\''s $HOME'`
 
 		prompt, err := s.answer(t, "no\n", "discard-outbox", "idempotency_outbox", "1")
 

@@ -43,7 +43,7 @@ func (s *site) waitingMessage(t *testing.T) (envelope outboxes.Envelope) {
 func (s *site) editMessage(t *testing.T, query, topic string, edit func(text string) string) url.Values {
 	t.Helper()
 	form := s.look(t, query)
-	text := regexp.MustCompile(`(?s)<textarea[^>]*>\n(.*)</textarea>`).FindStringSubmatch(s.get(t, query))[1]
+	text := regexp.MustCompile(`(?s)<textarea[^>]*>\n(.*?)</textarea>`).FindStringSubmatch(s.get(t, query))[1]
 	text = strings.ReplaceAll(html.UnescapeString(text), "\r\n", "\n")
 	form.Set("answer", strings.ReplaceAll(edit(text), "\n", "\r\n"))
 	form.Set("topic", topic)
@@ -147,4 +147,39 @@ func TestPageSetsAsideAndResendsOnceDespiteDoubleTaps(t *testing.T) {
 
 	require.Equal(t, outboxes.Envelope{Topic: "labels", UUID: "labels", Payload: []byte("small")}, s.waitingMessage(t))
 	require.NotContains(t, s.get(t, ""), "Set-aside messages")
+}
+
+func TestRedirectRefusesPastedPunctuation(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.BlockOutbox(t, "labels")
+
+	for _, topic := range []string{`"declines"`, "“declines”", "declines.", "declines,"} {
+		s.refuses(t, "a quote or punctuation", "correct-outbox", "idempotency_outbox", "1", "--to", topic)
+		s.refuses(t, "a quote or punctuation", "correct-outbox", "idempotency_outbox", "--topic", "labels", "--to", topic)
+	}
+	s.run(t, "correct-outbox", "idempotency_outbox", "--topic", "labels", "--to", "declines.", "--exact")
+
+	require.Equal(t, "declines.", s.waitingMessage(t).Topic)
+}
+
+func TestRepairsSayThatOtherQueuesMayHaveTheMessage(t *testing.T) {
+	t.Parallel()
+	const warning = "other queues or consumers may already have the message"
+	s := newQuietSite(t)
+	s.BlockOutbox(t, "labels")
+	requireWarning := func(table string, commands ...string) {
+		for _, command := range commands {
+			for _, target := range []string{" 1", " --topic labels", " --help"} {
+				out, _ := s.answer(t, "no\n", strings.Fields(command+" "+table+target)...)
+				require.Contains(t, out, warning, command+target)
+			}
+			require.Contains(t, s.get(t, "?id=1&of="+table+"&do="+strings.Fields(command)[0]), warning)
+		}
+	}
+
+	require.Contains(t, strings.Join(strings.Fields(s.run(t, "status")), " "), warning)
+	requireWarning("idempotency_outbox", "correct-outbox --to other", "set-aside", "discard-outbox")
+	s.run(t, "set-aside", "idempotency_outbox", "1")
+	requireWarning("idempotency_outbox_aside", "resend", "discard-outbox")
 }

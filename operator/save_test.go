@@ -20,7 +20,7 @@ func TestSaveRefusesStandardOutputAndFlags(t *testing.T) {
 	} {
 		out, err := help(t, strings.Fields("discard-outbox idempotency_outbox "+flags)...)
 
-		require.ErrorContains(t, err, "--save needs a file name", flags)
+		require.ErrorContains(t, err, "--save needs a ", flags)
 		require.Empty(t, out, flags)
 	}
 }

@@ -187,7 +187,7 @@ type Content struct {
 	IsCut bool
 
 	// Correction is the corrected payload, which the handler receives instead of Payload. It's nil
-	// unless someone has corrected the event.
+	// unless someone has corrected the event. A correction of Metadata replaces the original entries.
 	Correction []byte `json:",omitempty"`
 
 	// Position is the message's location in Kafka, such as "topic orders, partition 3, offset 17".

@@ -145,7 +145,7 @@ func TestRepairsInBrowser(t *testing.T) {
 	requireText(hostile + "\n- zip: none\n+ zip: 5003")
 	b.eval("void document.querySelector('button.primary').click()")
 	b.wait("document.body.innerText.includes('The retry failed')")
-	requireText("ann corrected the payload for ship")
+	requireText("ann corrected the event for ship")
 	content, err := parked.Store(site.Store).ParkingTable().Content(t.Context(), 1, 1000)
 	require.NoError(t, err)
 	require.Equal(t, "\n"+hostile+"\nzip: 5003\n", string(content.Correction))

@@ -115,7 +115,7 @@ func (p publisher) Publish(topic string, msgs ...*message.Message) error {
 		if p.alive.Err() != nil || p.isDown(badPublisher) || p.strikes(badPublisher, 8) {
 			return p.fail(way, msg, "the broker is away")
 		}
-		if refuses(topic, msg.Payload) {
+		if refuses(topic, msg.Payload, msg.Metadata) {
 			return errors.New("the broker refuses the message")
 		}
 		p.arrive(way, msg)

@@ -69,11 +69,13 @@ func (p *person) act(action *feature) {
 	case action == discard:
 		hasActed = p.drop(subject, "discard-parked", handler, number)
 	case action == correct:
-		payload := correction
+		payload, edit := correction, "-"
 		if wasUnnamed(eventID) {
 			payload = fmt.Sprint(givenPrefix, below(1e9))
+		} else if below(2) == 0 {
+			edit = "--set-metadata=" + payloadOverride + "=" + correction
 		}
-		if hasActed = p.commandWith(payload, subject, "correct", handler, number, "-"); hasActed {
+		if hasActed = p.commandWith(payload, subject, "correct", handler, number, edit); hasActed {
 			p.note(p.name, corrected, subject, payload)
 		}
 	case below(2) == 0:

@@ -24,6 +24,8 @@ const (
 	misspelledTopic = "misspelled"
 	// attachment makes a payload too large for the broker.
 	attachment = " with an attachment"
+	// oversizedHeader is a metadata entry that's too large for the broker.
+	oversizedHeader = "stack"
 )
 
 // outboxRepairs has each command, both for one message and for a topic.
@@ -60,7 +62,11 @@ func (in *instance) spoil(msgs []*message.Message) (topic string) {
 	oneIn := max(2, len(in.events)/5)
 	if in.below(brokerRefusals, oneIn) == 0 {
 		msg := msgs[in.below(brokerRefusals, len(msgs))]
-		msg.Payload = append(msg.Payload, attachment...)
+		if in.below(brokerRefusals, 2) == 0 {
+			msg.Payload = append(msg.Payload, attachment...)
+		} else {
+			msg.Metadata.Set(oversizedHeader, "long")
+		}
 	}
 	if in.below(brokerRefusals, oneIn) == 0 {
 		return misspelledTopic
@@ -69,7 +75,11 @@ func (in *instance) spoil(msgs []*message.Message) (topic string) {
 }
 
 // refuses reports whether the broker will never accept a message.
-func refuses(topic string, payload []byte) bool {
+func refuses(topic string, payload []byte, metadata message.Metadata) bool {
+	if metadata[oversizedHeader] != "" {
+		return true
+	}
+
 	// The publisher may have encrypted the last byte.
 	return topic == misspelledTopic || bytes.Contains(payload, []byte(attachment[:len(attachment)-1]))
 }
@@ -80,7 +90,7 @@ type storedMessage struct {
 	table, number string
 }
 
-func (m storedMessage) isAccepted() bool { return !refuses(m.Topic, m.Payload) }
+func (m storedMessage) isAccepted() bool { return !refuses(m.Topic, m.Payload, m.Metadata) }
 
 // newOutboxRepairer returns the action of a second person. Faults strike that person's connections, so a command may fail halfway.
 func (r *run) newOutboxRepairer() func(*feature) {
@@ -120,6 +130,8 @@ func (p *person) repairOutbox(action *feature) {
 	corrects := name == "correct-outbox" || name == "resend" && below(3) > 0
 	args := []string{table, msg.number}
 	switch isTopic := action == correctsTopic || action == setsTopicAside || action == resendsTopic; {
+	case isTopic && corrects && msg.Metadata[oversizedHeader] != "":
+		args = []string{table, "--topic", msg.Topic, "--remove-metadata", oversizedHeader}
 	case isTopic && corrects:
 		args = []string{table, "--topic", misspelledTopic, "--to", string(forwarded)}
 	case isTopic:
@@ -163,6 +175,9 @@ func (m storedMessage) correctionArgs() []string {
 	args := []string{m.table, m.number}
 	if bytes.HasSuffix(m.Payload, []byte(attachment)) {
 		args = append(args, "-")
+	}
+	if m.Metadata[oversizedHeader] != "" {
+		args = append(args, "--remove-metadata", oversizedHeader)
 	}
 	if m.Topic == misspelledTopic {
 		args = append(args, "--to", string(forwarded))

@@ -18,6 +18,9 @@ const (
 	original   = "original"
 	twin       = "twin"
 	correction = "correction"
+
+	// payloadOverride is a metadata entry that the handler reads in place of the payload. Only a correction sets it.
+	payloadOverride = "payload"
 )
 
 const (

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/metadata"
 )
 
 // Flags holds the values of the flags, which [newFlagSet] describes.
@@ -31,11 +33,16 @@ type Flags struct {
 	// OlderThan is zero without --older-than.
 	OlderThan time.Duration
 
+	// Metadata combines --set-metadata and --remove-metadata.
+	Metadata metadata.Edit
+
 	// Outboxes has an empty name for the default outbox.
 	Outboxes []string
 
 	wantsHelp     bool
 	olderThanText string
+	entriesToSet  []string
+	namesToRemove []string
 
 	// given names the flags on the command line, including those with an empty value.
 	given []string
@@ -51,7 +58,7 @@ func newFlagSet(f *Flags) *flag.FlagSet {
 	set.BoolVar(&f.wantsHelp, "help", false, "")
 	set.BoolVar(&f.JSON, "json", false, "\tprint the result as JSON")
 	set.BoolVar(&f.Yes, "yes", false, "\tdon't ask for confirmation")
-	set.BoolVar(&f.Exact, "exact", false, "\tsave FILE byte for byte, without checking it")
+	set.BoolVar(&f.Exact, "exact", false, "\tsave FILE byte for byte, and don't check it or the new topic for slips")
 	set.BoolVar(&f.NoPayloads, "no-payloads", false,
 		"\thide payloads, metadata, call requests and responses, and errors' details")
 	set.BoolVar(&f.Delays, "delays", false, "\twith --outbox, include the table for each outbox's delayed messages")
@@ -59,6 +66,8 @@ func newFlagSet(f *Flags) *flag.FlagSet {
 	set.Func("older-than", " AGE\ta number of days, such as 400d, and at least 7d", setOnce(&f.olderThanText))
 	set.Func("topic", " TOPIC\tthe exact name of the topic", setOnce(&f.Topic))
 	set.Func("to", " TOPIC\tsend to this topic instead", setOnce(&f.NewTopic))
+	set.Func("set-metadata", " NAME=VALUE\tset a metadata entry; repeat the flag for each entry", appendTo(&f.entriesToSet))
+	set.Func("remove-metadata", " NAME\tremove a metadata entry; repeat the flag for each entry", appendTo(&f.namesToRemove))
 	set.Bool("final-failures", false, "\tonly the events whose OnFinalFailure callback has run")
 
 	set.Func("token", " TOKEN\twith --yes, change only the events covered by a token from \"group\" or \"parked\"",
@@ -91,6 +100,14 @@ func setOnce(target *string) func(value string) error {
 			return errors.New("pass this flag once, with a value that isn't empty")
 		}
 		*target = value
+		return nil
+	}
+}
+
+// appendTo parses a flag that can be repeated.
+func appendTo(target *[]string) func(value string) error {
+	return func(value string) error {
+		*target = append(*target, value)
 		return nil
 	}
 }
@@ -168,11 +185,13 @@ func flagError(set *flag.FlagSet, err error) error {
 	return fmt.Errorf("%w; pass --help to list the flags, or put -- before an ID that starts with a dash", err)
 }
 
-// resolve sets Since, and refuses flags that don't work together.
+// resolve parses the flags' values, and refuses flags that don't work together.
 func (f *Flags) resolve() (err error) {
 	switch {
 	case f.Token != "" && !f.Yes:
 		return errors.New("--token needs --yes; add --yes, or leave out --token to confirm the events at the prompt")
+	case f.SavePath == "-":
+		return errors.New("--save needs a file name, and can't write to standard output")
 	case f.SavePath != "" && f.NoPayloads:
 		return errors.New("--save writes whole messages, so it can't be combined with --no-payloads")
 	case f.Delays && len(f.Outboxes) == 0:
@@ -181,6 +200,8 @@ func (f *Flags) resolve() (err error) {
 		f.Since, err = parseSince(f.SinceText)
 	case f.olderThanText != "":
 		f.OlderThan, err = parseAge(f.olderThanText)
+	default:
+		f.Metadata, err = metadata.ParseEdit(f.entriesToSet, f.namesToRemove)
 	}
 	return err
 }

@@ -66,6 +66,13 @@ var embedded = table[:len(table)-1]
 const ambiguousIDHelp = `If ID matches several parked events, the command changes nothing and lists their numbers. To choose
 an event by its number alone, add a plus sign, as in +17.`
 
+// mayBeDeliveredHelp is part of the help of each command that changes an outbox's messages.
+const mayBeDeliveredHelp = `Even if the broker reported an error, other queues or consumers may already have the message, as
+they do after a timeout or when one of a RabbitMQ exchange's queues is full.`
+
+// metadataFlags are those of each command that corrects a message.
+const metadataFlags = "--set-metadata --remove-metadata"
+
 // table has every command, in the order of the help.
 var table = program{
 	{title: "Inspect", commands: []command{
@@ -288,18 +295,22 @@ To undo the move, run the command on the event that used to be first.
 			example: "run-first shipping.create-label order-placed/O-104",
 		},
 		{
-			usage: "correct SUBSCRIBER ID FILE", flags: "--exact --yes --no-payloads", Run: Operator.Correct,
-			summary: "retry a parked event with the payload in FILE; to read stdin, pass - and --yes",
-			details: `Replace a parked event's payload with the contents of FILE, and retry the event. Only this handler
-sees the new payload. ID is the event ID or the parked event's number. To read from standard input,
-pass - as FILE and add --yes.
+			usage: "correct SUBSCRIBER ID [FILE]", flags: metadataFlags + " --exact --yes --no-payloads", Run: Operator.Correct,
+			summary: "retry a parked event with the payload in FILE, or with other metadata",
+			details: `Replace a parked event's payload with the contents of FILE, or change its metadata, and retry the
+event. Only this handler sees the correction. ID is the event ID or the parked event's number. To
+read from standard input, pass - as FILE and add --yes.
 
 A text file can be UTF-8, or UTF-16 with a byte order mark, and is saved as UTF-8 without the mark.
 A binary payload is saved byte for byte.
 
-If the old payload was valid JSON, the new one has to be too, and any change to its line endings or
-final newline is undone. In other text, such a change could be deliberate, so it's refused. Pass
---exact to skip these checks.
+If the old payload was JSON, the new one has to be valid JSON, even behind Confluent's five-byte
+prefix, and any change to its line endings or final newline is undone. In other text, such a change
+could be deliberate, so it's refused. Pass --exact to skip these checks.
+
+The event keeps its ID and ordering key, whatever they were read from. Entries such as event_id and
+ce_id can be set only if the message arrived without an event ID. The old metadata isn't kept, so to
+keep a copy, run parked ID --json first.
 
 The retry waits for any earlier parked event with the same ordering key. A redelivery of the
 original is skipped as a duplicate.
@@ -414,6 +425,9 @@ The command deletes nothing if a failed event has failed more than once, or if a
 many failed events to list, so replay or dismiss those events first. Each attempt by Watermill's
 Retry middleware counts as a failure.
 
+The command fails if NAME has no records and the audit log shows no earlier purge of it, since the
+name is probably mistyped. So schedule it only once the call has been made.
+
 The service can keep running, and if the command is interrupted, you can run it again. Your database
 user needs SELECT on the library's tables, DELETE on idempotency_call and INSERT on
 idempotency_change.`,
@@ -427,25 +441,34 @@ processed. This can't be undone. To discard a parked event, use discard-parked i
 			example: "discard shipping.create-label order-placed/O-104",
 		},
 		{
-			usage: "correct-outbox OUTBOX NUMBER [FILE]", flags: "--to --exact --yes --no-payloads", Run: Operator.Correct,
-			summary: "change the payload or topic of a message that the broker refuses, keeping its place",
-			details: `Replace a message's payload with the contents of FILE, or its topic with --to, or both. The message
-keeps its place, UUID, event ID and metadata. The status command shows the outbox's name and the
-refused message's number. FILE is read and checked as it is for the correct command, and can have up
-to 16 MiB.
+			usage: "correct-outbox OUTBOX NUMBER [FILE]", Run: Operator.Correct,
+			flags:   "--to " + metadataFlags + " --exact --yes --no-payloads",
+			summary: "change a refused message's payload, metadata or topic, keeping its place",
+			details: `Replace a message's payload with the contents of FILE, change its metadata, or send it to another
+topic with --to. The message keeps its place, UUID and event ID. The status command shows the
+outbox's name and the refused message's number. FILE is read and checked as it is for the correct
+command, and can have up to 16 MiB.
 
-The old payload isn't kept, so to keep a copy, run outbox OUTBOX NUMBER --json first.
+The old payload and metadata aren't kept, so to keep a copy, run outbox OUTBOX NUMBER --json first.
 
-If the broker's error is a timeout, the broker may have stored the original after all. A protected
-consumer then reports the corrected copy as a conflict.
+` + mayBeDeliveredHelp + `
+A protected consumer that has processed the original skips the corrected copy, or reports it as a
+conflict.
 
-With --topic, redirect all of a topic's waiting messages. If that changes their ordering key,
-because you key the outbox by topic, the new topic's own messages may go out before or between them.`,
+Entries such as event_id and ce_id can't be changed. Leave alone any other entry from which a
+consumer reads the event ID.
+
+With --topic, correct all of a topic's waiting messages. A redirected message keeps its ordering key,
+so if you key the outbox by topic, the new topic's own messages may go out before or between them.
+If you change metadata or a payload that an ordering key or a Kafka record key is read from, that
+key's messages may arrive in any order. To keep a topic's messages in order with each other, set
+them aside and correct them with resend instead.`,
 			example: "correct-outbox idempotency_outbox 4711 smaller.json",
 		},
 		{
-			usage: "correct-outbox OUTBOX --topic TOPIC --to TOPIC", flags: "--yes", Run: Operator.RepairTopic,
-			summary: "send all of a topic's waiting messages to another topic, keeping their places",
+			usage: "correct-outbox OUTBOX --topic TOPIC", Run: Operator.RepairTopic,
+			flags:   "--to " + metadataFlags + " --exact --yes",
+			summary: "change the metadata or topic of all of a topic's waiting messages",
 			example: "correct-outbox idempotency_outbox --topic lables --to labels",
 		},
 		{
@@ -455,7 +478,9 @@ because you key the outbox by topic, the new topic's own messages may go out bef
 overtake them. They keep their numbers, and status lists them until you resend or discard them.
 
 The topic's next message can block the outbox again, unless you key the outbox by topic. If the
-command is interrupted, run it again.`,
+command is interrupted, run it again.
+
+` + mayBeDeliveredHelp,
 			example: "set-aside idempotency_outbox 4711",
 		},
 		{
@@ -464,10 +489,13 @@ command is interrupted, run it again.`,
 			example: "set-aside idempotency_outbox --topic labels",
 		},
 		{
-			usage: "resend OUTBOX_aside NUMBER [FILE]", flags: "--to --exact --yes --no-payloads", Run: Operator.Correct,
+			usage: "resend OUTBOX_aside NUMBER [FILE]", Run: Operator.Correct,
+			flags:   "--to " + metadataFlags + " --exact --yes --no-payloads",
 			summary: "put a set-aside message at the end of its outbox, corrected or not",
-			details: `Put a set-aside message, or all of a topic's, at the end of the outbox. Each keeps its UUID,
-event ID and metadata. FILE and --to correct the message as they do for correct-outbox.
+			details: `Put a set-aside message, or all of a topic's, at the end of the outbox. Each keeps its UUID
+and event ID. FILE and the flags correct the message as they do for correct-outbox.
+
+` + mayBeDeliveredHelp + `
 
 With --topic, the messages are resent in the order of their numbers. A resent message gets a new
 number, so if you have to set it aside again, resend it before the rest of its topic. If the command
@@ -475,7 +503,8 @@ is interrupted, run it again.`,
 			example: "resend idempotency_outbox_aside 4711",
 		},
 		{
-			usage: "resend OUTBOX_aside --topic TOPIC", flags: "--to --yes", Run: Operator.RepairTopic,
+			usage: "resend OUTBOX_aside --topic TOPIC", Run: Operator.RepairTopic,
+			flags:   "--to " + metadataFlags + " --exact --yes",
 			summary: "do that for all of a topic's set-aside messages, in the order of their numbers",
 			example: "resend idempotency_outbox_aside --topic labels",
 		},
@@ -488,6 +517,8 @@ keep a copy, run outbox OUTBOX NUMBER --json first, or use --save with --topic.
 
 The writes that were committed with a message stay. For a set-aside message, pass OUTBOX_aside as
 the name.
+
+` + mayBeDeliveredHelp + `
 
 With --topic, the command counts the messages, asks, and deletes only those that it counted. It
 skips rows that it can't decode, and fails if it finds no messages. Your service can keep running,

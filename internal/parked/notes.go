@@ -9,13 +9,14 @@ type Notes struct {
 	Kafka *KafkaRecord `json:"kafka,omitempty"`
 
 	// Correction is the payload that an operator wants the handler to get instead of the original,
-	// or nil.
+	// or nil. It's also what makes the event keep its ID and fingerprint, so a correction of only the
+	// metadata repeats the payload here, even if that's empty.
 	Correction []byte `json:"correction,omitempty"`
 }
 
 // Payload returns the corrected payload if there is one, and the original otherwise.
 func (n Notes) Payload(original []byte) []byte {
-	if n.Correction != nil {
+	if len(n.Correction) > 0 {
 		return n.Correction
 	}
 	return original

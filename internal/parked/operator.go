@@ -8,6 +8,8 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/metadata"
+
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 )
 
@@ -42,7 +44,8 @@ type Operator interface {
 	// Totals describes each name that has events. Unlike Stats, it doesn't read them all.
 	Totals(ctx context.Context) ([]Totals, error)
 
-	// Correct stores a new payload alongside the original. The event becomes due, unless it's
+	// Correct stores a new payload alongside the original, and edits the metadata in place.
+	// The event becomes due, unless it's
 	// waiting behind another.
 	Correct(ctx context.Context, c Correction) error
 
@@ -74,16 +77,20 @@ type Selection struct {
 	Name  string
 }
 
-// Correction is a new payload for a parked event.
+// Correction is a new payload or new metadata for a parked event.
 type Correction struct {
 	Name string
 	ID   int64
 
-	// Payload must not be empty.
+	// Payload may equal Replaces. Otherwise, it must not be empty.
 	Payload []byte
 
 	// Replaces is the payload that the operator saw, which may itself be a correction.
 	Replaces []byte
+
+	// Metadata is applied only if the entries that it changes are still as in OldMetadata.
+	Metadata    metadata.Edit
+	OldMetadata message.Metadata
 }
 
 // Progress describes how far retries have come since a given time.

@@ -41,7 +41,7 @@ func correctionKeepsIdentityAndOrder(t *testing.T, d dbtest.Driver) {
 				require.NoError(t, s.correct(handler, "bad 3", "good 3"))
 				require.NoError(t, s.correct(handler, "bad 1", "still bad"))
 				await.Value(t, 2, func() int { return s.parked(handler)[0].Attempts })
-				s.requireShown("bad 1", "still bad", "corrected the payload for "+handler)
+				s.requireShown("bad 1", "still bad", "corrected the event for "+handler)
 				s.send("bad 1", "bad 1")
 				s.requireExactTotals()
 				require.NoError(t, s.correct(handler, "bad 1", "good 1"))
@@ -58,6 +58,62 @@ func correctionKeepsIdentityAndOrder(t *testing.T, d dbtest.Driver) {
 			s.requireExactTotals()
 		})
 	}
+}
+
+// correctionOfMetadata also changes what the event ID, the fingerprint and the ordering key are read from.
+func correctionOfMetadata(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.start(idempotency.WithKey(idempotency.MetadataKey("ref")),
+		idempotency.WithOrderingKey("order"))
+	send := func(ref, zip string, payload []byte) {
+		msg := message.NewMessage("", payload)
+		msg.Metadata = message.Metadata{"ref": ref, "zip": zip, "order": "O-1", "name": "Placed", "trace": "\xff"}
+		require.NoError(t, s.broker.Publish("orders", msg))
+	}
+	sendOriginals := func() {
+		send("A", "bad", nil)
+		send("B", "bad", []byte("B "))
+	}
+	sendOriginals()
+
+	for _, handler := range []string{"label", "batch"} {
+		s.run("correct", handler, "B", "--set-metadata", "zip=5003", "--set-metadata", "order=O-2")
+		require.NoError(t, s.correct(handler, "B", "second "))
+		s.run("correct", handler, "A", "--set-metadata", "zip=still bad", "--set-metadata", "ref=C", "--remove-metadata", "name")
+		await.Value(t, 2, func() int { return s.parked(handler)[0].Attempts })
+		send("A", "bad", nil)
+		require.Len(t, s.parked(handler), 2)
+		s.requireExactTotals()
+
+		content, err := parked.Store(s).ParkingTable().Content(t.Context(), s.parked(handler)[0].ID, 1000)
+		require.NoError(t, err)
+		require.Equal(t, message.Metadata{"ref": "C", "zip": "still bad", "order": "O-1", "trace": "\xff"}, content.Metadata)
+		require.Nil(t, content.Payload, "a tombstone stays one")
+
+		s.run("correct", handler, "A", "--set-metadata", "zip=0150")
+		s.awaitSeen(handler, "0150", "second 5003")
+	}
+	sendOriginals()
+	send("C", "9008", nil)
+
+	require.Empty(t, s.parked(""), "copies of the originals are duplicates")
+	s.awaitSeen("label", "0150", "second 5003", "9008")
+	s.awaitSeen("batch", "0150", "second 5003", "9008")
+	s.awaitSeen("count", "bad", "B bad", "9008")
+	s.requireExactTotals()
+	require.NotContains(t, s.run("changes", "label"), "still bad")
+}
+
+func correctionOfMetadataGivesAnID(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.start()
+	s.send("", "placed")
+
+	s.run("correct", "label", fmt.Sprint("+", s.parked("label")[0].ID), "--set-metadata", "event_id=A")
+
+	s.awaitSeen("label", "placed")
+	s.send("A", "placed")
+	s.awaitSeen("label", "placed")
 }
 
 func (s *service) requireExactTotals() {
@@ -154,7 +210,7 @@ func correctionGivesAnID(t *testing.T, d dbtest.Driver) {
 	require.NoError(t, s.correct("label", fmt.Sprint(s.parked("label")[0].ID), `"cut"`))
 
 	s.awaitSeen("label", `"cut"`)
-	s.requireShown("uuid", "corrected the payload")
+	s.requireShown("uuid", "corrected the event")
 	s.send("", `"cut"`)
 	s.awaitSeen("label", `"cut"`)
 }

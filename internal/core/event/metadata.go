@@ -2,6 +2,7 @@ package event
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -26,6 +27,18 @@ var (
 	// Watermill's CQRS marshalers store the event type in "name".
 	typeMetadata = append(cloudEventMetadata("type"), "name")
 )
+
+// IsIdentityMetadata reports whether a metadata entry is known to hold the event ID or a part of it.
+// A service's own key function may read any other.
+func IsIdentityMetadata(name string) bool {
+	return isIDName(name) || name == uuidMetadata || slices.Contains(sourceMetadata, name)
+}
+
+// IsGuardMetadata reports whether a metadata entry keeps a copy of an event from being silently
+// skipped or applied again.
+func IsGuardMetadata(name string) bool {
+	return name == republishedMetadata || name == failedHandlerMetadata || name == failedTopicMetadata
+}
 
 // cloudEventMetadata returns the metadata keys that the CloudEvents protocol bindings use for an
 // attribute.

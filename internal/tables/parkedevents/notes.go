@@ -16,9 +16,9 @@ func decodeNotes(encoded []byte) parked.Notes {
 	return notes
 }
 
-// withOvertaken returns the encoded notes with a field that makes them differ from every earlier
+// withRevision returns the encoded notes with a field that makes them differ from every earlier
 // version. Nothing reads the field, and it doesn't count toward the event's size.
-func withOvertaken(notes []byte, revision int64) []byte {
+func withRevision(notes []byte, revision int64) []byte {
 	fields := decodeFields(notes)
 	fields["overtaken"] = strconv.AppendInt(nil, revision, 10)
 	encoded, _ := json.Marshal(fields) // can't fail for values that were just decoded

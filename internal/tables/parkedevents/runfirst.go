@@ -97,7 +97,7 @@ func (tx nameTx) overtake(ctx context.Context, event *row, head storedMessage) e
 		return err
 	}
 	demote := tx.expand(`update {schema}idempotency_parked set state = 'behind', line_events = 0, line_bytes = 0, held_until = 0, context = ? where id = ?`)
-	if err := tx.exec(ctx, demote, withOvertaken(head.notes, tx.revision), head.id); err != nil {
+	if err := tx.exec(ctx, demote, withRevision(head.notes, tx.revision), head.id); err != nil {
 		return err
 	}
 

@@ -17,7 +17,7 @@ var discardOutboxAction = Action{
 
 	// prepareDiscardOutbox completes the last sentence.
 	Consequence: "The message will be deleted so that the ones behind it can go out. " +
-		"If an instance is sending it right now, it may still be delivered. " +
+		MayBeDelivered + "If an instance is sending it right now, it may still be delivered. " +
 		"This can't be undone",
 	Button:        "Discard message",
 	IsDestructive: true,
@@ -37,7 +37,7 @@ func prepareDiscardOutbox(ctx context.Context, store backend.Reader, c *Change) 
 	}
 
 	if c.OutboxMessage.IsAside() {
-		c.Consequence = "The message will be deleted without being sent. This can't be undone"
+		c.Consequence = "The message will be deleted without being sent again. " + MayBeDelivered + "This can't be undone"
 	}
 	c.Consequence += ", so to keep a copy, first run: " + c.OutboxMessage.CopyCommand()
 	return nil

@@ -18,11 +18,26 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator/internal/report"
 )
 
+// MayBeDelivered is part of every confirmation that assumes that a message hasn't been sent. RabbitMQ
+// rejects a message that one full queue refuses, and a timeout says nothing at all.
+const MayBeDelivered = "Even if the broker reported an error, other queues or consumers may already have the message. "
+
+// metadataWarning is part of the confirmation of a correction to an outgoing message's metadata. Only
+// the service and its consumers know which entries their keys come from.
+const metadataWarning = "Don't change metadata from which a consumer reads the event ID, " +
+	"or it may skip the event or apply it twice. " +
+	"If you change the metadata that an ordering key or a Kafka record key comes from, " +
+	"a corrected message may arrive out of order with other messages of its old or new key."
+
 // The consequences of these three actions are worded to fit a topic's messages too.
 
 var correctOutboxAction = Action{
 	Question: "Correct this message?",
-	Consequence: "A corrected message keeps its place in the outbox, its UUID, its event ID and its metadata. " +
+	Consequence: "A corrected message keeps its place in the outbox, its UUID and its event ID. " +
+		"If you change content that its ordering key is read from, it may go out before earlier messages or after later ones. " +
+		"If the key includes the topic, the new topic's own messages may overtake a redirected one. " +
+		MayBeDelivered + "A protected consumer that has processed the original won't apply the correction, " +
+		"and may report it as a conflict. " +
 		"If an instance is sending it right now, the original may be delivered instead.",
 	Button: "Save correction",
 
@@ -41,7 +56,7 @@ var setAsideAction = Action{
 	Consequence: "Later messages will overtake a message that's set aside, even those about the same order or account. " +
 		"It stays in the database until you resend or discard it. " +
 		"If the broker refuses the whole topic, the topic's next message will block the outbox again. " +
-		"If an instance is sending it right now, it may still be delivered.",
+		MayBeDelivered + "If an instance is sending it right now, it may still be delivered.",
 	Button: "Set aside",
 
 	successText: "The message was set aside, and won't be sent until you resend it.",
@@ -55,9 +70,11 @@ var setAsideAction = Action{
 
 var resendAction = Action{
 	Question: "Resend this message?",
-	Consequence: "A resent message joins the end of the outbox with its original UUID, event ID and metadata, " +
+	Consequence: "A resent message joins the end of the outbox with its original UUID and event ID, " +
 		"so it arrives after the messages that overtook it. If a consumer has parked one of those, " +
 		"the resent message may wait behind it until you run it first. " +
+		MayBeDelivered + "Unprotected consumers then process it again, and protected ones ignore any correction " +
+		"or report it as a conflict. " +
 		"If the broker still refuses it, it blocks the outbox again.",
 	Button: "Resend",
 
@@ -92,16 +109,17 @@ func prepareRepair(ctx context.Context, store backend.Reader, c *Change) error {
 
 	if c.IsCorrection() {
 		c.Correction = &Correction{
-			Before:   msg.Payload,
-			after:    msg.Payload,
-			OldTopic: msg.Topic,
-			Topic:    msg.Topic,
-			Args:     []string{c.ActionName, c.Owner, c.ID, FilePlaceholder},
+			Before:      msg.Payload,
+			after:       msg.Payload,
+			OldTopic:    msg.Topic,
+			Topic:       msg.Topic,
+			OldMetadata: msg.Metadata,
+			Args:        []string{c.ActionName, c.Owner, c.ID, FilePlaceholder},
 		}
-		c.Consequence += " A payload that you replace isn't kept, so to keep a copy, first run: " +
+		c.Consequence += " The payload or metadata that you replace isn't kept, so to keep a copy, first run: " +
 			msg.CopyCommand() + " > original.json"
 
-		// The diff shows the payload.
+		// The diff shows what changes.
 		msg.Payload, msg.Metadata = nil, nil
 	}
 	return nil
@@ -127,18 +145,25 @@ func applyRepair(ctx context.Context, _ Store, c *Change) (bool, error) {
 	msg := c.OutboxMessage
 
 	repair := outboxes.Repair{Moves: c.ActionName != CorrectOutboxName}
-	if fix := c.Correction; fix != nil {
-		if fix.Topic != fix.OldTopic {
-			repair.Topic = fix.Topic
-		}
-		if !bytes.Equal(fix.after, fix.Before) {
-			repair.Payload = fix.after
-		}
+	if c.Correction != nil {
+		repair = c.Correction.addTo(repair)
 	}
 
 	recorder := outboxRecorder(ctx, c.outboxDB, msg.Outbox, repair)
 	changed, err := c.outboxDB.Outboxes.Repair(ctx, msg.Table, msg.Message, repair, recorder)
 	return changed, asRefusal(err)
+}
+
+// addTo returns repair with whatever the correction changes.
+func (c *Correction) addTo(repair outboxes.Repair) outboxes.Repair {
+	repair.Metadata = c.Metadata
+	if c.Topic != c.OldTopic {
+		repair.Topic = c.Topic
+	}
+	if !bytes.Equal(c.after, c.Before) {
+		repair.Payload = c.after
+	}
+	return repair
 }
 
 // outboxRecorder records what a repair does to each message.
@@ -149,6 +174,9 @@ func outboxRecorder(ctx context.Context, db stores.Database, name string, repair
 	}
 	if len(repair.Payload) > 0 {
 		edits.WriteString(", with a corrected payload")
+	}
+	if len(repair.Metadata) > 0 {
+		edits.WriteString(", with corrected metadata")
 	}
 
 	return outboxes.Recorder{

@@ -2,8 +2,12 @@ package change
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"strings"
+
+	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
@@ -20,8 +24,8 @@ type TopicChange struct {
 	Outbox     string
 	Topic      string
 
-	// NewTopic is empty if the messages keep their topic.
-	NewTopic string
+	// Correction has no payload. It's nil if the messages stay as they are.
+	Correction *Correction
 
 	// SavePath is empty if the messages aren't saved.
 	SavePath string
@@ -39,8 +43,10 @@ type TopicChange struct {
 // Prepare selects the topic's messages, and fails if there are none. For a discard, it passes each
 // one to visit.
 func (d *TopicChange) Prepare(ctx context.Context, w Writer, visit func(*report.OutboxMessage) error) error {
-	if err := d.checkRepair(); err != nil {
-		return err
+	if d.ActionName != DiscardOutboxName {
+		if err := checkRepairSource(d.ActionName, d.Outbox, cmdline.Flag("--topic", d.Topic)...); err != nil {
+			return err
+		}
 	}
 
 	// Once the outbox is found, it doesn't matter if another shard is down.
@@ -64,6 +70,10 @@ func (d *TopicChange) Prepare(ctx context.Context, w Writer, visit func(*report.
 				ErrRefused, d.Topic)
 		}
 
+		if err := d.checkCorrection(ctx, db, table); err != nil {
+			return err
+		}
+
 		d.Waiting = selection.Waiting
 		d.Delayed = selection.Delayed
 		d.HasDelayedTable = selection.HasDelayedTable
@@ -85,18 +95,37 @@ func (d *TopicChange) Prepare(ctx context.Context, w Writer, visit func(*report.
 		ErrRefused, d.Outbox)
 }
 
-func (d *TopicChange) checkRepair() error {
-	if d.ActionName == DiscardOutboxName {
+// checkCorrection validates the correction as if for one message that has each of the entries to
+// remove that any of the topic's messages has.
+func (d *TopicChange) checkCorrection(ctx context.Context, db stores.Database, table string) error {
+	fix := d.Correction
+	if fix == nil {
 		return nil
 	}
-	err := checkRepairSource(d.ActionName, d.Outbox, cmdline.Flag("--topic", d.Topic)...)
-	if err != nil || d.NewTopic == "" {
-		return err
+
+	missing := maps.Clone(fix.Metadata)
+	maps.DeleteFunc(missing, func(_ string, value *string) bool { return value != nil })
+	fix.OldMetadata = make(message.Metadata)
+
+	errFoundAll := errors.New("found all the entries")
+	search := func(msg outboxes.Message) error {
+		for name := range missing {
+			if _, ok := msg.Metadata[name]; ok && msg.DueAt.IsZero() {
+				fix.OldMetadata[name] = ""
+				delete(missing, name)
+			}
+		}
+		if len(missing) == 0 {
+			return errFoundAll
+		}
+		return nil
 	}
 
-	fix := Correction{OldTopic: d.Topic}
-	fix.SetTopic(d.NewTopic)
-	d.NewTopic = fix.Topic
+	if len(missing) > 0 {
+		if _, err := db.Outboxes.SelectTopic(ctx, table, d.Topic, search); err != nil && !errors.Is(err, errFoundAll) {
+			return fmt.Errorf("%w: %w", ErrRefused, err)
+		}
+	}
 	return fix.Validate(MaxCorrectionBytes)
 }
 
@@ -115,7 +144,10 @@ func (d *TopicChange) selectIn(
 // after an error, and newer counts the topic's messages that arrived too late to be selected.
 func (d *TopicChange) Execute(ctx context.Context, user string) (changed, newer int64, err error) {
 	ctx = withAuthor(ctx, d.writer.store, user, d.ActionName)
-	repair := outboxes.Repair{Moves: d.ActionName != CorrectOutboxName, Topic: d.NewTopic}
+	repair := outboxes.Repair{Moves: d.ActionName != CorrectOutboxName}
+	if d.Correction != nil {
+		repair = d.Correction.addTo(repair)
+	}
 	recorder := outboxRecorder(ctx, d.db, d.Outbox, repair)
 
 	if d.ActionName == DiscardOutboxName {

@@ -3,6 +3,8 @@ package cli
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/watermill-idempotency/idempotency/operator/internal/change"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -21,8 +23,15 @@ func (c *cli) RepairTopic(ctx context.Context) error {
 		ActionName: c.line.Name(),
 		Outbox:     c.line.Arg(0),
 		Topic:      c.line.Topic,
-		NewTopic:   c.line.NewTopic,
 	}
+	if c.editsByFlag() {
+		d.Correction = &change.Correction{OldTopic: d.Topic, Topic: d.Topic}
+		c.applyFlags(d.Correction)
+	} else if d.ActionName == change.CorrectOutboxName {
+		return fmt.Errorf("%w: --topic needs another flag that says what to change: "+
+			"--to, --set-metadata or --remove-metadata", change.ErrRefused)
+	}
+
 	if err := d.Prepare(ctx, c.writer, nil); err != nil {
 		return err
 	}
@@ -30,9 +39,11 @@ func (c *cli) RepairTopic(ctx context.Context) error {
 
 	fmt.Fprintf(c.out, "Messages for the topic %q in %s:\n", d.Topic, display.Line(d.Outbox))
 	c.printField("waiting", display.Plural(d.Waiting, "message"))
-	c.printLineField("new topic", d.NewTopic)
 	if d.HasDelayedTable {
 		c.printField("delayed", "not included until they're due")
+	}
+	if d.Correction != nil {
+		c.printTopicCorrection(d)
 	}
 
 	if !c.line.Yes {
@@ -50,6 +61,32 @@ func (c *cli) RepairTopic(ctx context.Context) error {
 
 	c.printLeftovers(d, changed, newer, "To include newer messages, run the command again.")
 	return nil
+}
+
+func (c *cli) printTopicCorrection(d *change.TopicChange) {
+	fix := d.Correction
+	if fix.Topic != fix.OldTopic {
+		c.printLineField("new topic", fix.Topic)
+	}
+	for _, name := range slices.Sorted(maps.Keys(fix.Metadata)) {
+		switch value := fix.Metadata[name]; {
+		case value == nil:
+			c.printLineField("remove", name)
+		case c.line.NoPayloads:
+			c.printLineField("set", name)
+		default:
+			c.printLineField("set", name+"="+*value)
+		}
+	}
+	if len(fix.Metadata) == 0 {
+		return
+	}
+
+	fmt.Fprintln(c.out, fix.Warning(), "The metadata that you replace isn't kept.")
+	if d.ActionName == change.CorrectOutboxName {
+		fmt.Fprintln(c.out, "To keep these messages in order with each other while their key changes, "+
+			"set the topic aside, and correct it with resend instead.")
+	}
 }
 
 // printLeftovers accounts for the topic's messages that a command hasn't changed.

@@ -18,6 +18,8 @@ const webSkipTimeout = 50 * time.Second
 const (
 	fieldAnswer  = "answer"  // A call's response, or a corrected payload.
 	fieldTopic   = "topic"   // The corrected topic of an outbox's message.
+	fieldSet     = "set"     // The metadata to set, with one NAME=VALUE per line.
+	fieldRemove  = "remove"  // The metadata to remove, with one name per line.
 	fieldSeen    = "seen"    // The version of the target that the user saw.
 	fieldAnyway  = "anyway"  // Set if the user insists on an unusual answer.
 	fieldPreview = "preview" // Identifies the diff that the user saw.
