@@ -53,7 +53,7 @@ func TestValidCommandLinesGetAsFarAsConnecting(t *testing.T) {
 	for _, line := range []string{
 		"--json status", "export billing -json", "--yes --no-payloads changes billing", "--final-failures=false status",
 		"outbox main", "outbox --json main 1", "-- migrate", "retry --yes -- -billing --help", "correct billing --yes +1 -",
-		"--since=2020-03-01T09:30:00Z forget --final-failures billing", "discard-outbox --topic -a --save a.json -- -main",
+		"--since=2020-03-01T09:30:00Z forget --final-failures billing", "discard-outbox --topic=-a --save a.json -- -main",
 	} {
 		command.With("DATABASE_URL=").Fails(t, "DATABASE_URL is not set", strings.Fields(line)...)
 	}

@@ -69,7 +69,7 @@ func (c Command) CheckAll(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, an
 			require.Regexp(t, "(?s)^Usage:\n  idempotency "+name+".*Example:", c.With("DATABASE_URL=").Succeeds(t, "", args...))
 		}
 	}
-	for _, args := range [][]string{{"statu"}, {"help", "statu"}, {"event"}, {"event", "1", "2"}, {"forget", "1"}, {"correct", "1", "2"}, {"status", "--force"}, {"migrate", "1"}} {
+	for _, args := range [][]string{{"statu"}, {"help", "statu"}, {"event"}, {"event", "1", "2"}, {"forget", "1"}, {"correct", "1"}, {"status", "--force"}, {"migrate", "1"}} {
 		c.With("DATABASE_URL=").Fails(t, "pass --help", args...)
 	}
 	c.Succeeds(t, "yes\n", "skip", "shipping", "order/5")
