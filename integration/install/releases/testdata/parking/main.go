@@ -55,7 +55,8 @@ func main() {
 	must(idempotency.New(store, middlewareOptions...)).Install(router)
 	router.AddConsumerHandler("note", "orders", subscriber, func(msg *message.Message) error {
 		var bugs int
-		_, err := store.DB().ExecContext(msg.Context(), fmt.Sprintf("insert into effect (event_id) values ('%s%s')", msg.UUID, msg.Payload))
+		effect := msg.UUID + string(msg.Payload) + msg.Metadata["note"]
+		_, err := store.DB().ExecContext(msg.Context(), fmt.Sprintf("insert into effect (event_id) values ('%s')", effect))
 		switch err := errors.Join(err, store.DB().QueryRowContext(msg.Context(), "select count(*) from bug").Scan(&bugs)); {
 		case err != nil, bugs == 0 && rand.IntN(4) > 0:
 			return err
