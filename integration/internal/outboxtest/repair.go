@@ -6,9 +6,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -28,6 +30,7 @@ func RunRepair(t *testing.T, drivers dbtest.Drivers) {
 	drivers.WithWAL().Run(t, dbtest.Scenarios{
 		"CorrectsInPlace/total":     withTopics(testCorrectsInPlace(outbox.WithKey(nil))),
 		"SetsAsideAndResends/total": withTopics(testSetsAsideAndResends(outbox.WithKey(nil))),
+		"Large/Shapes":              withTopics(testRepairsLargeMessages),
 	})
 
 	drivers = drivers.Only("pgx modernc MySQL-default").WithWAL()
@@ -45,6 +48,9 @@ func RunRepair(t *testing.T, drivers dbtest.Drivers) {
 		"NeedsItsTable":             withTopics(testNeedsItsTable),
 		"DiscardsWhatIsSetAside":    withTopics(testDiscardsWhatIsSetAside),
 		"MovesALargeMessage":        withTopics(testMovesALargeMessage),
+		"RedirectKeepsTheKey":       withTopics(testRedirectKeepsTheKey),
+		"Large/TakesItsTime":        withTopics(testLargeMessageTakesItsTime),
+		"Large/Yields":              withTopics(testYieldsToACorrectionInTheMiddle),
 		"Pages":                     withTopics(testChangesATopicInPages),
 		"AcceptsTheNameInTheLog":    withTopics(testAcceptsTheNameInTheLog),
 	})
@@ -60,9 +66,16 @@ func RunRepair(t *testing.T, drivers dbtest.Drivers) {
 		"CopiesThePrivileges":  withTopics(testCopiesThePrivileges),
 		"MovesTheLeaseForward": withTopics(testSetAsideKeepsTheLease),
 		"LimitsBytes":          withTopics(testLimitsBytesOfCompressedMessages),
+		"Large/JSONB":          withTopics(testRepairsLargeJSONB),
+		"Large/CopiesFirst":    withTopics(testCopiesBeforeItLocks),
+		"Large/LeavesFirst":    withTopics(testLargeMessageLeavesBeforeItIsCopied),
 		"QuotesTheSchema":      withTopics(testQuotesTheSchema),
 	})
-	drivers.Only("MySQL").Run(t, dbtest.Scenarios{"NamesThePacketLimit": withTopics(testNamesThePacketLimit)})
+	drivers.Only("MySQL").Run(t, dbtest.Scenarios{
+		"NamesThePacketLimit": withTopics(testNamesThePacketLimit),
+		"Large/PacketLimit":   withTopics(testRepairsAtThePacketLimit),
+	})
+	drivers.Only("MySQL SQLite").Run(t, dbtest.Scenarios{"Large/Locked": withTopics(testLargeMessageWaitsBrieflyForALock)})
 	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"RefusesMistakes": withTopics(testRepairRefusesMistakes)})
 }
 
@@ -204,6 +217,49 @@ func testKeepsATopicInOrder(t *testing.T, s *topicService) {
 		require.Equal(t, uuid+" third", msg.UUID+" "+msg.Metadata.Get("topic"))
 	}
 	require.Equal(t, 1, countDelayed(t, s.db))
+}
+
+// The forwarder starts when only the first page has been redirected, and can't send a0 for a while.
+func testRedirectKeepsTheKey(t *testing.T, s *topicService) {
+	uuids := Numbered("a", 210)
+	s.publish(t, goneTopic, uuids...)
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	s.before(`^update `, interrupt)
+	_, err := s.run(ctx, "correct-outbox", defaultTable, "--topic", goneTopic, "--to", "second")
+	require.Error(t, err)
+	s.must(t, "correct-outbox", defaultTable, "--topic", "second", "--to", "labels")
+
+	var refusals, allowedAfter atomic.Int64
+	allowedAfter.Store(math.MaxInt64)
+	broker := NewBroker()
+	broker.Refuse = func(msg *message.Message) error {
+		if msg.UUID == "a0" && refusals.Add(1) <= allowedAfter.Load() {
+			return errors.New("the queue is full")
+		}
+		return nil
+	}
+	byTopic := outbox.WithKey(func(topic string, _ *message.Message) string { return topic })
+	stop := Start(t, s.box.NewPublisher(t, pickyBroker{broker}, byTopic))
+	await.True(t, func() bool { return refusals.Load() > 0 })
+
+	s.must(t, "correct-outbox", defaultTable, "--topic", goneTopic, "--to", "labels")
+	allowedAfter.Store(refusals.Load() + 2)
+
+	require.Equal(t, uuids, broker.UUIDs(t, len(uuids)))
+	AwaitEmpty(t, s.box)
+	stop()
+
+	// Once it's resent, a redirected message is behind the messages of its new topic.
+	s.publish(t, goneTopic, "resent")
+	s.must(t, "correct-outbox", defaultTable, "--topic", goneTopic, "--to", "labels")
+	s.must(t, "set-aside", defaultTable, "--topic", "labels")
+	s.publish(t, "labels", "a0")
+	s.must(t, "resend", asideTable, "--topic", "labels")
+	allowedAfter.Store(refusals.Load() + 2)
+	Start(t, s.box.NewPublisher(t, pickyBroker{broker}, byTopic))
+
+	require.Equal(t, []string{"a0", "resent"}, broker.UUIDs(t, 2))
 }
 
 // One message in five is for the topic.
@@ -532,12 +588,16 @@ func testQuotesTheSchema(t *testing.T, s *topicService) {
 	require.Zero(t, dbtest.SelectInt(t, s.db, `select count(*) from "`+schema+`".`+asideTable))
 }
 
-func testNamesThePacketLimit(t *testing.T, s *topicService) {
-	s.publish(t, "labels", "a1")
-	s.pool.Rewrite(strings.NewReplacer("@@max_allowed_packet", "10000").Replace)
+func (s *topicService) limitPackets(t *testing.T, size int) {
+	s.pool.Rewrite(strings.NewReplacer("@@max_allowed_packet", fmt.Sprint(size)).Replace)
 	store, err := sqlstore.New(t.Context(), s.pool.DB, s.driver.Dialect, sqlstore.ForOperators())
 	require.NoError(t, err)
 	s.store = store
+}
+
+func testNamesThePacketLimit(t *testing.T, s *topicService) {
+	s.publish(t, "labels", "a1")
+	s.limitPackets(t, 10000)
 
 	refusal := s.refusal(t, "correct-outbox", "--exact", defaultTable, s.first(t), payloadFile(t, strings.Repeat("x", 10000)))
 

@@ -48,6 +48,7 @@ func (o outbox) aside() outbox {
 		schemaPrefix:    o.schemaPrefix,
 		table:           o.table + migrations.AsideSuffix,
 		isInStoreSchema: o.isInStoreSchema,
+		payloadType:     "bytea",
 		asideFrom:       &o,
 	}
 }

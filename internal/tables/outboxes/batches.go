@@ -17,8 +17,8 @@ const (
 	maxScannedMessages = 1000
 	maxChangedMessages = 200
 
-	// batchReadTimeout limits each query. A pass over a whole table has no deadline.
-	batchReadTimeout = time.Minute
+	// listTimeout limits each query for the messages' sizes. A pass over a whole table has no deadline.
+	listTimeout = time.Minute
 )
 
 // messageTable is an outbox or its table of delayed or set-aside messages, along with the matching
@@ -40,7 +40,7 @@ func (t *Tables) tableOf(box outbox) messageTable {
 	if box.mayMoveLease {
 		table.discard = t.discardAndKeepLease
 	}
-	if _, isVitess := t.tables.Dialect.(tables.Vitess); isVitess {
+	if t.isVitess() {
 		table.discard = discardOnVitess
 	}
 	return table
@@ -48,6 +48,14 @@ func (t *Tables) tableOf(box outbox) messageTable {
 
 func (m messageTable) isDelayed() bool {
 	return m.movesTo != nil
+}
+
+// envelopeBytes returns the SQL for a row's envelope as bytes.
+func (m messageTable) envelopeBytes() string {
+	if m.storesText() {
+		return "convert_to(" + m.envelopeColumn + "::text, 'UTF8')"
+	}
+	return m.envelopeColumn
 }
 
 // numberRange covers the messages that follow the number after, up to and including last.
@@ -58,23 +66,15 @@ type numberRange struct {
 
 // eachBatch divides a table into batches, and calls do for each one in order.
 func (t *Tables) eachBatch(ctx context.Context, table messageTable, do func(numberRange) error) error {
-	type listedMessage struct{ number, bytes int64 }
-
 	var last int64
 	for {
-		var listed []listedMessage
-		err := t.readBatch(ctx, table, table.listSizes, []any{last, maxScannedMessages}, func(row *sql.Rows) error {
-			var msg listedMessage
-			err := row.Scan(&msg.number, &msg.bytes)
-			listed = append(listed, msg)
-			return err
-		})
+		listed, err := t.listMessages(ctx, table, last, maxScannedMessages)
 		if err != nil {
 			return err
 		}
 
-		for _, page := range tables.Pages(listed, maxScannedMessages, func(m listedMessage) int64 { return m.bytes }) {
-			batch := numberRange{after: last, last: page[len(page)-1].number}
+		for _, page := range tables.Pages(listed, maxScannedMessages, func(m Message) int64 { return m.storedBytes }) {
+			batch := numberRange{after: last, last: page[len(page)-1].Number}
 			if err := do(batch); err != nil {
 				return err
 			}
@@ -86,17 +86,22 @@ func (t *Tables) eachBatch(ctx context.Context, table messageTable, do func(numb
 	}
 }
 
-// readBatch is [Tables.read] with a timeout, and with errors that name the table.
-func (t *Tables) readBatch(
-	ctx context.Context, table messageTable, query string, args []any, scan func(row *sql.Rows) error,
-) error {
-	ctx, cancel := context.WithTimeout(ctx, batchReadTimeout)
+// listMessages returns only the numbers and stored sizes of the messages that follow after.
+func (t *Tables) listMessages(ctx context.Context, table messageTable, after int64, limit int) ([]Message, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 
-	if err := t.read(ctx, table.outbox, query, args, scan); err != nil {
-		return table.readError(err)
+	var listed []Message
+	err := t.read(ctx, table.outbox, table.listSizes, []any{after, limit}, func(row *sql.Rows) error {
+		var msg Message
+		err := row.Scan(&msg.Number, &msg.storedBytes)
+		listed = append(listed, msg)
+		return err
+	})
+	if err != nil {
+		return nil, table.readError(err)
 	}
-	return nil
+	return listed, nil
 }
 
 // deleteMessages deletes messages in conn's transaction, and returns how many of them existed.

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
@@ -34,7 +35,7 @@ type outbox struct {
 	hasLocalTime bool
 
 	// payloadType is the type of the envelope's column, which users may have changed from bytea to
-	// json, jsonb or text. It's only set on PostgreSQL.
+	// json, jsonb or text. It only matters on PostgreSQL.
 	payloadType string
 
 	// asideFrom is the outbox that a table of set-aside messages belongs to, and otherwise nil.
@@ -69,7 +70,15 @@ func (o outbox) render(statement string) string {
 	if o.hasLocalTime {
 		zone = "current_setting('TimeZone')"
 	}
+
+	// A repair moves messages between an outbox and its table of set-aside messages.
+	source := o.aside()
+	if o.asideFrom != nil {
+		source = *o.asideFrom
+	}
+
 	return tables.Placeholders{
+		"sourceTable":      source.qualifiedTable(),
 		"table":            o.qualifiedTable(),
 		"unqualifiedTable": o.table,
 		"zone":             zone,
@@ -77,11 +86,20 @@ func (o outbox) render(statement string) string {
 	}.Expand(statement)
 }
 
+// storesText reports whether the envelope's column has a type other than bytea on PostgreSQL.
+func (o outbox) storesText() bool {
+	return o.payloadType != "" && o.payloadType != "bytea"
+}
+
 // findByName looks up an outbox by a name from [Tables.ListReadable] or [FullName], or its table of
 // set-aside messages. Going through the catalog ensures that user input never ends up in a SQL
 // statement.
 func (t *Tables) findByName(ctx context.Context, name string) (outbox, bool, error) {
-	boxes, err := t.discover(ctx)
+	var boxes []outbox
+	err := withLimit(ctx, func(ctx context.Context, _ *time.Timer) (err error) {
+		boxes, err = t.discover(ctx)
+		return err
+	})
 	if err != nil {
 		return outbox{}, false, err
 	}
@@ -151,10 +169,8 @@ func (t *Tables) discoverOnPostgreSQL(ctx context.Context) ([]outbox, error) {
 // discoverOnMySQL only finds tables on which the user has at least one privilege, since MySQL hides
 // the rest.
 func (t *Tables) discoverOnMySQL(ctx context.Context) ([]outbox, error) {
-	_, isVitess := t.tables.Dialect.(tables.Vitess)
-
 	database := strings.TrimSuffix(t.tables.Schema, ".")
-	if isVitess {
+	if t.isVitess() {
 		database = withoutTabletType(database)
 	}
 	own, err := t.discoverInStoreSchema(ctx, "show tables from "+database+" like 'idempotency%outbox%'")
@@ -164,7 +180,7 @@ func (t *Tables) discoverOnMySQL(ctx context.Context) ([]outbox, error) {
 
 	// On Vitess, an event's transaction can't write to another keyspace, so there's nowhere else to
 	// look.
-	if isVitess {
+	if t.isVitess() {
 		return own, nil
 	}
 

@@ -25,14 +25,15 @@ var envelopeFormat = jsonv2.JoinOptions(json.DefaultOptionsV1(), json.ReportErro
 
 // Envelope is the stored form of a message.
 type Envelope struct {
-	Topic    string           `json:"destination_topic"`
-	UUID     string           `json:"uuid"`
-	Payload  []byte           `json:"payload"`
-	Metadata message.Metadata `json:"metadata"`
+	Topic string `json:"destination_topic"`
 
 	// FirstTopic is the topic that the message had when it took its place in the outbox. It's empty
 	// unless an operator has redirected the message since.
 	FirstTopic string `json:"first_topic,omitempty"`
+
+	UUID     string           `json:"uuid"`
+	Payload  []byte           `json:"payload"`
+	Metadata message.Metadata `json:"metadata"`
 }
 
 // KeyTopic returns the topic from which to compute the message's ordering key. A redirect doesn't

@@ -32,6 +32,11 @@ func New(t *tables.Tables) *Tables {
 	}
 }
 
+func (t *Tables) isVitess() bool {
+	_, isVitess := t.tables.Dialect.(tables.Vitess)
+	return isVitess
+}
+
 // read runs a query on an outbox and calls scan for each row.
 func (t *Tables) read(ctx context.Context, box outbox, query string, args []any, scan func(row *sql.Rows) error) error {
 	if box.isUnreadable {

@@ -17,18 +17,19 @@ type Recorder struct {
 }
 
 // writeRecorded runs change in a transaction, which also records the messages that change returns.
-// It returns their number. It isn't interrupted by Ctrl+C, which would leave it unclear whether the
-// transaction has committed.
+// It returns their number. After Ctrl+C, it gets time to finish, since interrupting it would leave it
+// unclear whether the transaction has committed.
 func (t *Tables) writeRecorded(
-	ctx context.Context, recorder Recorder, change func(context.Context, tables.Conn) ([]Message, error),
+	ctx context.Context, table messageTable, msgs []Message, recorder Recorder,
+	change func(context.Context, tables.Conn) ([]Message, error),
 ) (int64, error) {
-	txCtx, cancel := wait.Detached(ctx)
+	txCtx, cancel := wait.Outlast(ctx, ctx.Done(), responseTimeout)
 	defer cancel()
 
 	var subjects []audit.Subject
 	var receipt audit.Receipt
 	var begunAt time.Time
-	err := t.tables.Write(txCtx, func(conn tables.Conn) error {
+	err := t.write(txCtx, table, msgs, func(txCtx context.Context, conn tables.Conn) error {
 		begunAt = time.Now()
 
 		changed, err := change(txCtx, conn)
@@ -49,7 +50,7 @@ func (t *Tables) writeRecorded(
 
 	// SQLite's writers poll for the lock instead of queuing, so the service needs gaps to get it.
 	if t.tables.IsEmbedded() {
-		wait.Sleep(ctx, time.Since(begunAt))
+		wait.Sleep(ctx, min(time.Since(begunAt), time.Second))
 	}
 	return int64(len(subjects)), nil
 }

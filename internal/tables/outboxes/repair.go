@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
@@ -20,6 +21,9 @@ import (
 // ErrCannotRepair is wrapped by errors that the operator can fix. The transaction has changed
 // nothing.
 var ErrCannotRepair = errors.New("the database refused the change")
+
+// maxComparedBytes is the size of the largest payload that a correction can have written.
+const maxComparedBytes = 16 << 20
 
 // Repair is a change that keeps a message's UUID. The caller sees to it that the event ID stays too.
 type Repair struct {
@@ -40,8 +44,11 @@ type lockedMessage struct {
 	Message
 
 	// envelope is what to store.
-	envelope []byte
+	envelope splice
 	shardKey []byte
+
+	// leadingArgs are for the columns that precede the envelope in an [insertStatement].
+	leadingArgs []any
 }
 
 // Repair changes a message that [Tables.Message] has returned, and records that in the same
@@ -82,6 +89,11 @@ func (t *Tables) repairBatch(
 		if err != nil || len(locked) == 0 {
 			return nil, err
 		}
+		if t.compressQuickly != "" && hasLarge(msgs) {
+			if _, err := conn.ExecContext(ctx, t.compressQuickly); err != nil {
+				return nil, err
+			}
+		}
 
 		switch {
 		case !repair.Moves:
@@ -89,13 +101,13 @@ func (t *Tables) repairBatch(
 		case table.asideFrom == nil:
 			err = t.setAside(ctx, conn, table, locked, failure)
 		default:
-			err = t.resend(ctx, conn, table, locked)
+			err = t.move(ctx, conn, table, *table.asideFrom, locked, t.insertWaiting)
 		}
 		return messagesOf(locked), err
 	}
 
 	for ctx.Err() == nil {
-		repaired, err := t.writeRecorded(ctx, recorder, change)
+		repaired, err := t.writeRecorded(ctx, table, msgs, recorder, change)
 		if errors.Is(err, ErrCannotRepair) {
 			return 0, err
 		}
@@ -111,43 +123,115 @@ func (t *Tables) repairBatch(
 func (t *Tables) lockAndEdit(
 	ctx context.Context, conn tables.Conn, table messageTable, msgs []Message, repair Repair,
 ) ([]lockedMessage, error) {
-	if err := t.lock(ctx, conn, table); err != nil {
+	if err := t.lockForRepair(ctx, conn, table, msgs, repair); err != nil {
 		return nil, err
 	}
 
 	var locked []lockedMessage
 	scan := func(row *sql.Rows) error {
 		var current lockedMessage
-		if err := row.Scan(&current.Number, &current.envelope, &current.shardKey); err != nil {
+		envelope, err := scanEnvelope(row, &current.Number, &current.shardKey)
+		if err != nil {
 			return err
 		}
 
-		envelope := decodeEnvelope(current.envelope)
-		current.Message = msgs[slices.IndexFunc(msgs, func(m Message) bool { return m.Number == current.Number })]
-		if hashContent(envelope) != current.contentHash {
+		current.fillFrom(envelope, NoContent)
+		seen := msgs[slices.IndexFunc(msgs, func(m Message) bool { return m.Number == current.Number })]
+		if !current.hasContentOf(seen) {
 			return nil
 		}
 
-		var err error
-		if repair.Topic != "" || len(repair.Payload) > 0 || len(repair.Metadata) > 0 {
-			current.envelope, err = repair.edit(envelope)
-		}
+		current.Message = seen
+		current.envelope, err = t.edit(table, envelope, repair)
 		locked = append(locked, current)
 		return err
 	}
 
-	statement, args := t.bindMessages(table.readLocked, msgs)
-	err := tables.QueryEach(ctx, conn, scan, table.render(t.withShardKeys(statement)), args...)
+	// Only a new payload could overwrite a correction that an outline doesn't show.
+	whole := len(repair.Payload) > 0 && msgs[0].Bytes <= maxComparedBytes
+
+	statement, args := t.bindMessages(t.withShardKeys(table.readLocked), msgs)
+	err := t.readEnvelopes(table, statement, whole, func(query string) error {
+		locked = nil
+		return tables.QueryEach(ctx, conn, scan, table.render(query), args...)
+	})
 	return locked, table.explain(err, "SELECT")
 }
 
-func (r Repair) edit(envelope Envelope) ([]byte, error) {
-	envelope.Topic = cmp.Or(r.Topic, envelope.Topic)
-	if len(r.Payload) > 0 {
-		envelope.Payload = r.Payload
+// lockForRepair lets forwarders carry on while PostgreSQL copies a large message to set it aside.
+// Their lock is then taken only for the delete. The lock on the set-aside messages keeps other
+// operators from correcting the original in the meantime.
+func (t *Tables) lockForRepair(ctx context.Context, conn tables.Conn, table messageTable, msgs []Message, repair Repair) error {
+	if table.asideFrom == nil {
+		err := t.lock(ctx, conn, t.tableOf(table.aside()))
+		if err != nil || repair.Moves && hasLarge(msgs) {
+			return err
+		}
 	}
-	envelope.Metadata = r.Metadata.Apply(envelope.Metadata)
-	return envelope.Encode()
+	return t.lock(ctx, conn, table)
+}
+
+// edit returns the envelope to store in place of old, which is in the given table.
+func (t *Tables) edit(table messageTable, old storedEnvelope, r Repair) (splice, error) {
+	edited := old.Envelope
+	edited.Topic = cmp.Or(r.Topic, old.Topic)
+	edited.Metadata = r.Metadata.Apply(old.Metadata)
+	if len(r.Payload) > 0 {
+		edited.Payload = r.Payload
+	}
+
+	// A resent message takes a new place, so it gets the ordering key that a new message would.
+	edited.FirstTopic = old.KeyTopic()
+	if table.asideFrom != nil || edited.FirstTopic == edited.Topic {
+		edited.FirstTopic = ""
+	}
+
+	staysInDatabase := old.storedBytes() > largeBytes && !t.isVitess()
+	isUnchanged := r.Topic == "" && len(r.Payload) == 0 && len(r.Metadata) == 0 && edited.FirstTopic == old.FirstTopic
+	if isUnchanged && staysInDatabase {
+		return splice{length: old.storedBytes()}, nil
+	}
+	if isUnchanged {
+		return splice{before: old.stored}, nil
+	}
+
+	encoded, err := edited.Encode()
+	if err != nil || len(r.Payload) > 0 || !staysInDatabase {
+		return splice{before: encoded}, err
+	}
+
+	// MySQL turns a result that exceeds max_allowed_packet into NULL, which may be stored as empty.
+	if mySQL, ok := t.tables.Dialect.(tables.MySQL); ok && !mySQL.Fits(len(encoded)+int(old.omitted)) {
+		return splice{}, tables.ErrTooLong
+	}
+	return old.spliceFor(encoded), nil
+}
+
+// envelopeSQL returns the expression for the new envelope of a message that's in one table and is
+// to be stored in another, or in the same one. Its parameters are question marks.
+func (t *Tables) envelopeSQL(from messageTable, to outbox, msg lockedMessage) (string, []any) {
+	s := msg.envelope
+	if s.length == 0 {
+		return t.newEnvelope, []any{t.bytesArg(s.before)}
+	}
+
+	expression := from.envelopeBytes()
+	var args []any
+	if len(s.before) > 0 {
+		expression = fmt.Sprintf(t.splicedEnvelope, expression, s.start+1, s.length)
+		args = []any{t.bytesArg(s.before), t.bytesArg(s.after)}
+	}
+	if to.storesText() {
+		expression = "convert_from(" + expression + ", 'UTF8')::{payloadType}"
+	}
+	if to.table != from.table {
+		expression = "(select " + expression + " from {sourceTable} where " + fmt.Sprintf(from.isOne, msg.Number, msg.Stamp) + ")"
+	}
+	if to.asideFrom != nil {
+		// A forwarder may have just deleted the message. [Tables.move] will notice and roll back.
+		expression = "coalesce(" + expression + ", '')"
+	}
+	return expression, args
 }
 
 func (t *Tables) replaceEnvelopes(ctx context.Context, conn tables.Conn, table messageTable, msgs []lockedMessage) error {
@@ -155,8 +239,12 @@ func (t *Tables) replaceEnvelopes(ctx context.Context, conn tables.Conn, table m
 
 	var cases []string
 	for _, msg := range msgs {
-		cases = append(cases, fmt.Sprintf(t.envelopeCase, len(args)+1, len(args)+2))
-		args = append(args, msg.Number, t.envelopeArg(msg))
+		envelope, envelopeArgs := t.envelopeSQL(table, table.outbox, msg)
+		for _, arg := range envelopeArgs {
+			args = append(args, arg)
+			envelope = strings.Replace(envelope, "?", "$"+strconv.Itoa(len(args)), 1)
+		}
+		cases = append(cases, fmt.Sprintf("when %d then %s", msg.Number, envelope))
 	}
 	statement = tables.Placeholders{"cases": strings.Join(cases, " ")}.Expand(statement)
 
@@ -181,8 +269,7 @@ func (t *Tables) setAside(
 		return err
 	}
 
-	var args []any
-	for _, msg := range msgs {
+	for i, msg := range msgs {
 		encoded, err := json.Marshal(summary{
 			Topic:   msg.Topic,
 			UUID:    msg.UUID,
@@ -193,9 +280,9 @@ func (t *Tables) setAside(
 		if err != nil {
 			return err
 		}
-		args = t.appendShardKey(append(args, msg.Number, encoded, t.envelopeArg(msg)), msg)
+		msgs[i].leadingArgs = []any{msg.Number, encoded}
 	}
-	return t.move(ctx, conn, table, aside, msgs, t.insertAside, args)
+	return t.move(ctx, conn, table, aside, msgs, t.insertAside)
 }
 
 // checkNumbersAreFree explains the duplicate key that a reused number would cause. Another number
@@ -207,7 +294,8 @@ func (t *Tables) checkNumbersAreFree(ctx context.Context, conn tables.Conn, asid
 	}
 
 	var taken int64
-	query := tables.Numbered("select id from {table} where id in (" + repeat("?", len(msgs)) + ") limit 1")
+	query := tables.Numbered(tables.Choose(t.tables.Dialect, "select ", selectWithLockTimeout, "select ") +
+		"id from {table} where id in (" + repeat("?", len(msgs)) + ") limit 1")
 	err := conn.Scan(ctx, aside.render(query), numbers, &taken)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil
@@ -219,20 +307,24 @@ func (t *Tables) checkNumbersAreFree(ctx context.Context, conn tables.Conn, asid
 		"resend or discard that message first", ErrCannotRepair, taken, aside.name())
 }
 
-func (t *Tables) resend(ctx context.Context, conn tables.Conn, table messageTable, msgs []lockedMessage) error {
-	var args []any
-	for _, msg := range msgs {
-		args = t.appendShardKey(append(args, t.envelopeArg(msg)), msg)
-	}
-	return t.move(ctx, conn, table, *table.asideFrom, msgs, t.insertWaiting, args)
-}
-
-// move deletes messages from one table and inserts them into another. On Vitess, their shard keys
+// move inserts messages into one table and deletes them from another. On Vitess, their shard keys
 // keep both on the same shard, so the commit is atomic there too.
 func (t *Tables) move(
-	ctx context.Context, conn tables.Conn, from messageTable, to outbox,
-	msgs []lockedMessage, insert insertStatement, args []any,
+	ctx context.Context, conn tables.Conn, from messageTable, to outbox, msgs []lockedMessage, insert insertStatement,
 ) error {
+	var rows []string
+	var args []any
+	for _, msg := range msgs {
+		envelope, envelopeArgs := t.envelopeSQL(from, to, msg)
+		rows = append(rows, strings.Replace(insert.row, "{envelope}", envelope, 1))
+		args = t.appendShardKey(append(append(args, msg.leadingArgs...), envelopeArgs...), msg)
+	}
+
+	statement := t.withShardKeys("insert into " + insert.into + " values " + strings.Join(rows, ", "))
+	if _, err := conn.ExecContext(ctx, to.render(tables.Numbered(statement)), args...); err != nil {
+		return to.explain(err, "INSERT")
+	}
+
 	deleted, err := t.deleteMessages(ctx, conn, from, messagesOf(msgs))
 	if err != nil {
 		return err
@@ -241,10 +333,7 @@ func (t *Tables) move(
 		// PostgreSQL's advisory lock doesn't stop someone's own DELETE, such as an erasure.
 		return errPartlyGone
 	}
-
-	statement := t.withShardKeys("insert into " + insert.into + " values " + repeat(insert.row, len(msgs)))
-	_, err = conn.ExecContext(ctx, to.render(tables.Numbered(statement)), args...)
-	return to.explain(err, "INSERT")
+	return nil
 }
 
 // withShardKeys fills in the placeholders that depend on whether the outbox has a shard key.
@@ -269,9 +358,9 @@ func (t *Tables) appendShardKey(args []any, msg lockedMessage) []any {
 	return args
 }
 
-func (t *Tables) envelopeArg(msg lockedMessage) any {
+func (t *Tables) bytesArg(data []byte) any {
 	// Drivers would send a nil slice, from a corrupt row, as NULL.
-	envelope := append([]byte{}, msg.envelope...)
+	envelope := append([]byte{}, data...)
 	return tables.Choose[any](t.tables.Dialect, envelope, base64.StdEncoding.EncodeToString(envelope), envelope)
 }
 

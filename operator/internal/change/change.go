@@ -177,7 +177,7 @@ func Prepare(ctx context.Context, w Writer, req Request) (*Change, error) {
 	c := &Change{Request: req, Action: Actions[req.ActionName], store: w.store, reader: backend.NewReader(w.store)}
 	c.reader.Privacy = w.Privacy
 
-	err := backend.WithTimeout(ctx, changeTimeout, func(ctx context.Context) error {
+	err := c.withTimeout(ctx, changeTimeout, func(ctx context.Context) error {
 		return c.prepare(ctx, c.reader, c)
 	})
 	if err != nil {
@@ -196,7 +196,7 @@ func (c *Change) Execute(ctx context.Context, confirmed Confirmation) error {
 	}
 
 	ctx = withAuthor(ctx, c.store, confirmed.User, c.ActionName)
-	return backend.WithTimeout(ctx, c.timeout(confirmed), func(ctx context.Context) error {
+	return c.withTimeout(ctx, c.timeout(confirmed), func(ctx context.Context) error {
 		changed, err := c.apply(ctx, c.store, c)
 		if err != nil {
 			return err
@@ -242,6 +242,15 @@ func (c *Change) checkConfirmation(confirmed Confirmation) error {
 			ErrBadAnswer, problem)
 	}
 	return nil
+}
+
+// withTimeout doesn't limit a change to an outbox, whose tables know whether a message is large and
+// have their own limits.
+func (c *Change) withTimeout(ctx context.Context, timeout time.Duration, do func(ctx context.Context) error) error {
+	if c.kind == kindOutbox {
+		return do(ctx)
+	}
+	return backend.WithTimeout(ctx, timeout, do)
 }
 
 func (c *Change) timeout(confirmed Confirmation) time.Duration {

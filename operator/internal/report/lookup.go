@@ -158,9 +158,10 @@ func (f Finder) LookupHandler(ctx context.Context, subscriberID string) *Result 
 // LookupOutboxMessage finds a message in an outbox, or the outbox's first message if numberText is
 // empty.
 func (f Finder) LookupOutboxMessage(ctx context.Context, name, numberText string) *Result {
-	msg := readSection(ctx, f.sectionReader, "the outbox", func(ctx context.Context) (*OutboxMessage, error) {
-		return FindOutboxMessage(ctx, f.store, name, numberText, f.payloadBytes)
-	})
+	msg, err := FindOutboxMessage(ctx, f.store, name, numberText, f.payloadBytes)
+	if err != nil {
+		f.reportMissing("the outbox", err)
+	}
 
 	result := &Result{
 		Text:          name,

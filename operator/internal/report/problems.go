@@ -68,6 +68,7 @@ func (r *sectionReader) readProblems(ctx context.Context, page int) problemSet {
 		return listOutboxes(ctx, r.store)
 	})
 
+	r.readFirstMessages(ctx, outboxes.readable)
 	setAside := r.readSetAside(ctx, outboxes.readable)
 
 	return problemSet{

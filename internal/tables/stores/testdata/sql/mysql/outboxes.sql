@@ -17,11 +17,15 @@ select table_schema, table_name from information_schema.tables
 /*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id from `shop`.idempotency_outbox_aside order by id limit 10000;
 
 -- Message
-/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), envelope, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), case when length(envelope) > 1048576 then substr(envelope, 1, 262144) else envelope end,
+	case when length(envelope) > 1048576 then substr(envelope, length(envelope) - 262144 + 1) end, coalesce(length(envelope), 0)
 	from `shop`.idempotency_outbox where id > -1 and id <= 9223372036854775807 order by id limit 1;
 
 -- Discard
 /*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at) from `shop`.idempotency_outbox order by id limit 1;
+
+-- Discard
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, length(envelope) from `shop`.idempotency_outbox where id > 6 order by id limit 1;
 
 -- Discard
 do 0;

@@ -24,7 +24,7 @@ begin read write, isolation level read committed; set local enable_sort = off; s
 	select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local');
 
 -- List
-set local lock_timeout = '1s'; set local enable_seqscan = off; set local bytea_output = 'hex';
+set local lock_timeout = '1s'; set local enable_seqscan = off; set local statement_timeout = 0; set local bytea_output = 'hex';
 
 -- List
 select "offset" from shop.idempotency_outbox order by "offset" desc limit 1;
@@ -39,11 +39,20 @@ select "offset", to_json(created_at at time zone 'UTC') from shop.idempotency_ou
 select id from shop.idempotency_outbox_aside order by id limit $1;
 
 -- Message
-select "offset", to_json(created_at at time zone 'UTC'), payload, hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0)
+select "offset", to_json(created_at at time zone 'UTC'), hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0), case when length(payload) > 1048576 then substr(payload, 1, 262144) else payload end,
+	case when length(payload) > 1048576 then substr(payload, length(payload) - 262144 + 1) end, coalesce(length(payload), 0)
 	from shop.idempotency_outbox where "offset" > $1 and "offset" <= $2 order by 1 limit 1;
 
 -- Discard
+select "offset", coalesce(pg_column_size(payload), 0)
+	from shop.idempotency_outbox where "offset" > $1 order by 1 limit $2;
+
+-- Discard
 select set_config('lock_timeout', '5s', true), set_config('enable_seqscan', 'off', true),
+	set_config('statement_timeout', '0', true), case when current_setting('tcp_user_timeout') = '0' and version() like '%linux%' then left(
+	set_config('tcp_user_timeout', '25000', false) || set_config('tcp_keepalives_idle', '10', false) || set_config('tcp_keepalives_interval', '5', false)
+	|| case when current_setting('client_connection_check_interval', true) = '0' then set_config('client_connection_check_interval', '2000', false) else '' end,
+	0) else '' end,
 	pg_advisory_xact_lock(hashtextextended($1, 0));
 
 -- Discard
@@ -63,10 +72,6 @@ select "offset", to_json(created_at at time zone current_setting('TimeZone')) fr
 -- Discard with local times and without UPDATE
 delete from shop.idempotency_outbox where "offset" = any (array(select unnest($1::text::bigint[])))
 	and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (array(select unnest($2::text::bigint[])));
-
--- SelectTopic
-select "offset", coalesce(pg_column_size(payload), 0)
-	from shop.idempotency_outbox where "offset" > $1 order by 1 limit $2;
 
 -- SelectTopic
 select "offset", to_json(created_at at time zone current_setting('TimeZone')), payload, hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0)

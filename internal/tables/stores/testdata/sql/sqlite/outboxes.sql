@@ -13,7 +13,11 @@ select id, created_at from main.idempotency_outbox order by id limit $1;
 select id from main.idempotency_outbox_aside order by id limit $1;
 
 -- Message
-select id, created_at, envelope, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0) from main.idempotency_outbox where id > $1 and id <= $2 order by id limit 1;
+select id, created_at, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0), case when length(envelope) > 1048576 and typeof(envelope) = 'blob' then substr(envelope, 1, 262144) else envelope end,
+	case when length(envelope) > 1048576 and typeof(envelope) = 'blob' then substr(envelope, length(envelope) - 262144 + 1) end, coalesce(length(envelope), 0) from main.idempotency_outbox where id > $1 and id <= $2 order by id limit 1;
+
+-- Discard
+select id, length(envelope) from main.idempotency_outbox where id > $1 order by id limit $2;
 
 -- Discard
 pragma main.synchronous = full; pragma query_only = off; begin immediate; savepoint idempotency_claim;
@@ -23,9 +27,6 @@ delete from main.idempotency_outbox where id in (7) and (id, coalesce(cast(round
 
 -- Discard
 commit;
-
--- SelectTopic
-select id, length(envelope) from main.idempotency_outbox where id > $1 order by id limit $2;
 
 -- SelectTopic
 select id, created_at, envelope, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0) from main.idempotency_outbox where id > $1 and id <= $2 order by id;

@@ -19,11 +19,14 @@ set autocommit = 1, transaction_mode = 'MULTI', workload = 'OLTP';
 /*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id from `shop`.idempotency_outbox_aside order by id limit 10000;
 
 -- Message
-/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), envelope, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), envelope, null, 0
 	from `shop`.idempotency_outbox where id > -1 and id <= 9223372036854775807 order by id limit 1;
 
 -- Discard
 /*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at) from `shop`.idempotency_outbox order by id limit 1;
+
+-- Discard
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, length(envelope) from `shop`.idempotency_outbox where id > 6 order by id limit 1;
 
 -- Discard
 set transaction_mode = 'multi';
