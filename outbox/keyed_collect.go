@@ -48,8 +48,12 @@ func (f *keyedForwarder) finishRun(r *run) {
 
 	loadErr, isLoadErr := errors.AsType[loadError](r.err)
 	switch {
-	case r.err == nil || errors.Is(r.err, errExpired):
+	case r.err == nil:
 		f.index.requeue(queue)
+
+	case errors.Is(r.err, errExpired):
+		// The topic's gate is congested. As ready queues, its keys would keep the scan from other topics.
+		f.index.delayed = append(f.index.delayed, queue)
 
 	case errors.Is(r.err, errSharedRejection):
 		queue.rejections++

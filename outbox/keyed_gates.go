@@ -49,8 +49,8 @@ type topicGate struct {
 	epoch    int
 	hasLoner bool
 
-	// entered counts all the messages that have ever entered.
-	entered int
+	// entered and exited count all the messages that have ever done so.
+	entered, exited int
 
 	// limit was set at limitedAt. It's zero if the broker hasn't rejected a batch.
 	limit     int
@@ -63,7 +63,7 @@ type gatePass struct {
 	gate      *topicGate
 	goesAlone bool
 
-	epoch, entered, others, limit int
+	epoch, exited, limit int
 }
 
 // enter waits until a message may be published. Call leave afterwards.
@@ -122,7 +122,7 @@ func (g *topicGates) tryEnter(pass *gatePass, isOverdue bool) bool {
 	}
 
 	gate.entered++
-	pass.epoch, pass.entered, pass.others, pass.limit = gate.epoch, gate.entered, gate.inFlight, limit
+	pass.epoch, pass.exited, pass.limit = gate.epoch, gate.exited, limit
 	gate.inFlight++
 	gate.hasLoner = pass.goesAlone
 	return true
@@ -136,13 +136,15 @@ func (g *topicGates) leave(pass gatePass, err error) (isShared bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
+	// Overdue calls count too, since the client batches them again after an outage.
 	gate := pass.gate
-	others := pass.others + gate.entered - pass.entered
-	isShared = isRejected && others > 0 && !pass.goesAlone
+	overlapping := gate.entered - pass.exited
+	gate.exited++
+	isShared = isRejected && overlapping > 1 && !pass.goesAlone
 
 	if isShared {
 		// Going by the limit at entry halves it once for a whole batch, rather than for each message.
-		gate.limit = max(1, min(gate.currentLimit(), pass.limit/2, (others+1)/2))
+		gate.limit = max(1, min(gate.currentLimit(), pass.limit/2, overlapping/2))
 		gate.limitedAt = time.Now()
 	} else if isRejected {
 		// The batches were rejected for this message, and not for their size.
