@@ -51,9 +51,8 @@ func (f *keyedForwarder) finishRun(r *run) {
 	case r.err == nil:
 		f.index.requeue(queue)
 
-	case errors.Is(r.err, errExpired):
-		// The topic's gate is congested. As ready queues, its keys would keep the scan from other topics.
-		f.index.delayed = append(f.index.delayed, queue)
+	case errors.Is(r.err, errPostponed):
+		f.index.postpone(queue)
 
 	case errors.Is(r.err, errSharedRejection):
 		queue.rejections++

@@ -18,6 +18,9 @@ const (
 	// gatePatience is how long a message waits for calls that are in flight. The client has sent their
 	// batches by then, so they're only slow, or hanging on another partition.
 	gatePatience = outboxes.FreshFor / 2
+
+	// maxWaitingAtGate leaves senders for the other topics while one's batches are being rejected.
+	maxWaitingAtGate = defaultSenders / 2
 )
 
 // topicGates keeps one message's rejection from being blamed on others.
@@ -66,10 +69,14 @@ type gatePass struct {
 	epoch, exited, limit int
 }
 
-// enter waits until a message may be published. Call leave afterwards.
-func (g *topicGates) enter(topic string, goesAlone bool) gatePass {
-	pass := gatePass{topic: topic, gate: g.join(topic), goesAlone: goesAlone}
-	gate := pass.gate
+// enter waits until a message may be published. Call leave afterwards, unless it returns false
+// because too many messages are waiting already.
+func (g *topicGates) enter(topic string, goesAlone bool) (_ gatePass, ok bool) {
+	gate := g.join(topic, goesAlone)
+	if gate == nil {
+		return gatePass{}, false
+	}
+	pass := gatePass{topic: topic, gate: gate, goesAlone: goesAlone}
 
 	gate.turn <- struct{}{}
 	defer func() { <-gate.turn }()
@@ -86,10 +93,10 @@ func (g *topicGates) enter(topic string, goesAlone bool) gatePass {
 			isOverdue = true
 		}
 	}
-	return pass
+	return pass, true
 }
 
-func (g *topicGates) join(topic string) *topicGate {
+func (g *topicGates) join(topic string, goesAlone bool) *topicGate {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
@@ -100,6 +107,11 @@ func (g *topicGates) join(topic string) *topicGate {
 		}
 		gate = &topicGate{turn: make(chan struct{}, 1), left: make(chan struct{}, 1)}
 		g.byTopic[topic] = gate
+	}
+
+	waiting := gate.users - (gate.entered - gate.exited)
+	if waiting >= maxWaitingAtGate && (goesAlone || gate.currentLimit() < multiplexedSenders) {
+		return nil
 	}
 
 	gate.users++

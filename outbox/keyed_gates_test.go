@@ -16,12 +16,17 @@ func TestGateBlamesOnlyAMessageThatWasAlone(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var gates topicGates
-		enter := func() gatePass { return gates.enter("labels", false) }
+		enterTopic := func(topic string, goesAlone bool) gatePass {
+			pass, ok := gates.enter(topic, goesAlone)
+			require.True(t, ok)
+			return pass
+		}
+		enter := func() gatePass { return enterTopic("labels", false) }
 		isShared := func(pass gatePass) bool { return gates.leave(pass, sarama.ErrMessageSizeTooLarge) }
 
 		first, second, third := enter(), enter(), enter()
 		require.False(t, gates.leave(third, errors.New("no leader")))
-		require.False(t, isShared(gates.enter("invoices", false)))
+		require.False(t, isShared(enterTopic("invoices", false)))
 		require.True(t, isShared(first))
 		require.True(t, isShared(second))
 
@@ -37,7 +42,7 @@ func TestGateBlamesOnlyAMessageThatWasAlone(t *testing.T) {
 
 		// A call that hangs mustn't keep a bad message from ever being reported.
 		enter()
-		require.False(t, isShared(gates.enter("labels", true)))
+		require.False(t, isShared(enterTopic("labels", true)))
 	})
 }
 

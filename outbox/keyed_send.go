@@ -13,7 +13,7 @@ import (
 
 // These errors end a run without blaming its message, which is then loaded again.
 var (
-	errExpired         = errors.New("the message has to be read again")
+	errPostponed       = errors.New("the message has to wait for its topic")
 	errSharedRejection = errors.New("the broker rejected a batch that the message was part of")
 )
 
@@ -42,10 +42,14 @@ func (f *keyedForwarder) send(ctx context.Context, m loadedMessage, goesAlone bo
 		return
 	}
 
-	pass := f.gates.enter(topic, goesAlone)
+	pass, ok := f.gates.enter(topic, goesAlone)
+	if !ok {
+		done(false, errPostponed)
+		return
+	}
 	if ctx.Err() != nil || wait.IsClosed(f.senders.stop) || !time.Now().Before(m.expiresAt) {
 		f.gates.leave(pass, nil)
-		done(false, errExpired)
+		done(false, errPostponed)
 		return
 	}
 

@@ -300,7 +300,7 @@ func TestRejectedTopicLetsOthersPass(t *testing.T) {
 		require.NoError(t, s.handle(t, func(ctx context.Context) error { return s.Publish("invoices", label(ctx, "other")) }))
 
 		s.traced(t, &tracer{}, byFirstWord).forward(t, broker)
-		pass(20 * time.Second)
+		pass(5 * time.Second)
 
 		require.Equal(t, []string{"other"}, broker.payloads(t))
 	})
