@@ -95,33 +95,90 @@ func TestSendersSurviveGoexit(t *testing.T) {
 	})
 }
 
+// forwardStallably returns a function that holds up the forwarder's next statement. Its main loop then can't be
+// what notices a discarded message.
+func (s *service) forwardStallably(t *testing.T, to *broker) (stall func()) {
+	t.Helper()
+	var isStalled atomic.Bool
+	trace := &tracer{before: func(context.Context, string) {
+		if isStalled.Swap(false) {
+			<-time.After(3 * outboxes.FreshFor)
+		}
+	}}
+	s.traced(t, trace, byFirstWord).forward(t, to)
+	return func() { isStalled.Store(true) }
+}
+
 func TestReadAheadForgetsADiscardedMessage(t *testing.T) {
+	t.Parallel()
+	for name, failures := range map[string]int64{"kept from the scan": 0, "loaded again": 1} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pgtest.Simulate(t, func(t *testing.T) {
+				s, broker, entered := setup(t), newBroker(), make(chan struct{})
+				var calls atomic.Int64
+				broker.refuse = func(msg *message.Message) error {
+					if calls.Add(1) <= failures {
+						return errors.New("no route")
+					}
+					if string(msg.Payload) == "a slow" {
+						close(entered)
+						<-time.After(outboxes.FreshFor + time.Millisecond)
+					}
+					return nil
+				}
+				s.storeQuietly(t, "a first", "a slow", "a discarded", "a last")
+				stall := s.forwardStallably(t, broker)
+				await.Receive(t, entered)
+				pass(0)
+
+				stall()
+				s.exec(t, `delete from {table} where "offset" = (select max("offset") - 1 from {table})`)
+				pass(5 * time.Second)
+
+				require.Equal(t, []string{"a first", "a slow", "a last"}, broker.payloads(t))
+			})
+		})
+	}
+}
+
+func TestMessageDiscardedWhileItsTopicIsCongestedIsNotSent(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		const latency = 200 * time.Millisecond
+		s := setup(t)
+		broker, _ := newBatchingBroker(latency, 1)
+		s.storeQuietly(t, numberedPayloads(20)...)
+		stall := s.forwardStallably(t, broker)
+		broker.receive(t, 1)
+		pass(0)
+
+		stall()
+		s.exec(t, "delete from {table}")
+		pass(outboxes.FreshFor + latency)
+		broker.payloads(t)
+		pass(5 * time.Second)
+
+		require.Empty(t, broker.messages)
+	})
+}
+
+func TestDiscardDoesNotInterruptAnotherMessage(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, broker := setup(t), newBroker()
-		broker.refuse = func(msg *message.Message) error {
-			if string(msg.Payload) == "a slow" {
-				<-time.After(outboxes.FreshFor + time.Millisecond)
-			}
+		broker.refuse = func(*message.Message) error {
+			<-time.After(2 * time.Second)
 			return nil
 		}
-		s.storeQuietly(t, "a slow", "a discarded", "a last")
-
-		// The main loop mustn't be what notices, since it may be waiting for the database.
-		var isStalled atomic.Bool
-		trace := &tracer{before: func(context.Context, string) {
-			if isStalled.Swap(false) {
-				<-time.After(2 * outboxes.FreshFor)
-			}
-		}}
-		s.traced(t, trace, byFirstWord).forward(t, broker)
+		s.storeQuietly(t, "a slow", "a discarded")
+		s.traced(t, &tracer{}, byFirstWord).forward(t, broker)
 		pass(0)
-		isStalled.Store(true)
 
-		s.exec(t, `delete from {table} where "offset" = (select min("offset") + 1 from {table})`)
+		s.exec(t, `delete from {table} where "offset" = (select max("offset") from {table})`)
 		pass(5 * time.Second)
 
-		require.Equal(t, []string{"a slow", "a last"}, broker.payloads(t))
+		require.Equal(t, []string{"a slow"}, broker.payloads(t))
 	})
 }
 
