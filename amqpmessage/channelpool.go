@@ -17,14 +17,14 @@ const defaultPoolSize = 128
 type channelPool struct {
 	connection *connection
 
-	// slots has an element for each channel that's in use.
+	// slots has an element for each channel that's in use, and for each that the connection has no
+	// room for. Callers get their slots in the order in which they came.
 	slots chan struct{}
 
 	// mu guards the fields below, and the channels' users.
-	mu       sync.Mutex
-	idle     []*confirmChannel
-	inUse    int
-	released sync.Cond
+	mu    sync.Mutex
+	idle  []*confirmChannel
+	inUse int
 
 	// shared has the channel that takes each destination's next message.
 	shared map[destination]*confirmChannel
@@ -34,13 +34,11 @@ type channelPool struct {
 }
 
 func newChannelPool(conn *connection, size int) *channelPool {
-	pool := &channelPool{
+	return &channelPool{
 		connection: conn,
 		slots:      make(chan struct{}, cmp.Or(max(size, 0), defaultPoolSize)),
 		shared:     make(map[destination]*confirmChannel),
 	}
-	pool.released.L = &pool.mu
-	return pool
 }
 
 // with calls use with a channel. Unless mayShare is set, no one else uses it meanwhile.
@@ -64,25 +62,31 @@ func (p *channelPool) acquire(to destination, mayShare bool) (*confirmChannel, e
 		return p.shared[to], nil
 	}
 
-	p.takeSlotLocked()
-	if mayShare && p.hasRoomLocked(to) {
-		<-p.slots
-		p.shared[to].users++
-		return p.shared[to], nil
-	}
+	for {
+		p.takeSlotLocked()
+		if mayShare && p.hasRoomLocked(to) {
+			<-p.slots
+			p.shared[to].users++
+			return p.shared[to], nil
+		}
 
-	channel, err := p.reuseOrOpenLocked()
-	if err != nil {
-		<-p.slots
-		return nil, err
-	}
+		channel, err := p.reuseOrOpenLocked()
+		if errors.Is(err, amqp091.ErrChannelMax) && p.inUse > 0 {
+			// Keeping the slot shrinks the pool toward the connection's channel limit.
+			continue
+		}
+		if err != nil {
+			<-p.slots
+			return nil, err
+		}
 
-	p.inUse++
-	channel.users = 1
-	if mayShare {
-		p.shared[to] = channel
+		p.inUse++
+		channel.users = 1
+		if mayShare {
+			p.shared[to] = channel
+		}
+		return channel, nil
 	}
-	return channel, nil
 }
 
 func (p *channelPool) hasRoomLocked(to destination) bool {
@@ -105,29 +109,18 @@ func (p *channelPool) takeSlotLocked() {
 	p.waiting--
 }
 
-// reuseOrOpenLocked returns an idle channel that's still open, or else a new one. If the connection has
-// reached its channel limit, it waits for another caller to release one.
+// reuseOrOpenLocked returns an idle channel that's still open, or else a new one.
 func (p *channelPool) reuseOrOpenLocked() (*confirmChannel, error) {
-	for {
-		for len(p.idle) > 0 {
-			last := len(p.idle) - 1
-			channel := p.idle[last]
-			p.idle = p.idle[:last]
+	for len(p.idle) > 0 {
+		last := len(p.idle) - 1
+		channel := p.idle[last]
+		p.idle = p.idle[:last]
 
-			if !channel.IsClosed() {
-				return channel, nil
-			}
+		if !channel.IsClosed() {
+			return channel, nil
 		}
-
-		channel, err := openConfirmChannel(p.connection)
-		if !errors.Is(err, amqp091.ErrChannelMax) || p.inUse == 0 {
-			return channel, err
-		}
-
-		p.waiting++
-		p.released.Wait()
-		p.waiting--
 	}
+	return openConfirmChannel(p.connection)
 }
 
 // release returns a channel to the pool after its last user. If the channel has closed, it's discarded
@@ -147,5 +140,4 @@ func (p *channelPool) release(to destination, channel *confirmChannel) {
 	p.idle = append(p.idle, channel)
 	p.inUse--
 	<-p.slots
-	p.released.Broadcast()
 }

@@ -1,10 +1,8 @@
 package amqpmessage
 
 import (
-	"bytes"
 	"errors"
-	"maps"
-	"slices"
+	"hash/crc32"
 	"sync"
 
 	amqp091 "github.com/rabbitmq/amqp091-go"
@@ -17,9 +15,24 @@ const maxUnconfirmed = 128
 var errNacked = errors.New("RabbitMQ rejected the message, although other queues may have stored it; " +
 	"check whether a destination queue is full")
 
+// errLookalike means that a message wasn't sent, because another on the channel has the same [identity].
+var errLookalike = errors.New("the channel is carrying a message that looks the same")
+
 // destination is where a message is published to.
 type destination struct {
 	exchange, routingKey string
+}
+
+// identity tells a channel's messages apart, since RabbitMQ doesn't say which publish a returned message
+// came from. It leaves out the other headers, which the broker may change.
+type identity struct {
+	uuid, messageID string
+	checksum        uint32
+}
+
+func identify(headers amqp091.Table, messageID string, body []byte) identity {
+	uuid, _ := headers[uuidHeader].(string)
+	return identity{uuid: uuid, messageID: messageID, checksum: crc32.ChecksumIEEE(body)}
 }
 
 // confirmChannel is an AMQP channel with publisher confirms enabled. It can carry up to maxUnconfirmed
@@ -37,7 +50,7 @@ type confirmChannel struct {
 	closeErr    error
 
 	// isReturned has an entry for each message that's waiting for its confirmation.
-	isReturned map[*amqp091.Publishing]bool
+	isReturned map[identity]bool
 }
 
 func openConfirmChannel(conn *connection) (*confirmChannel, error) {
@@ -54,7 +67,7 @@ func openConfirmChannel(conn *connection) (*confirmChannel, error) {
 		Channel:     channel,
 		returns:     channel.NotifyReturn(make(chan amqp091.Return, maxUnconfirmed)),
 		closeErrors: channel.NotifyClose(make(chan *amqp091.Error, 1)),
-		isReturned:  make(map[*amqp091.Publishing]bool),
+		isReturned:  make(map[identity]bool),
 	}, nil
 }
 
@@ -65,23 +78,24 @@ func (c *confirmChannel) publishAndConfirm(to destination, publishing *amqp091.P
 		immediate = false
 	)
 
-	c.mu.Lock()
-	c.isReturned[publishing] = false
-	c.mu.Unlock()
+	id := identify(publishing.Headers, publishing.MessageId, publishing.Body)
+	if !c.add(id) {
+		return errLookalike
+	}
 
 	confirmation, err := c.PublishWithDeferredConfirm(to.exchange, to.routingKey, mandatory, immediate, *publishing)
 	isConfirmed := err == nil && confirmation.Wait()
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	defer delete(c.isReturned, publishing)
+	defer delete(c.isReturned, id)
 
 	// RabbitMQ confirms unroutable messages too, but it returns them first, so there's no need to
 	// wait here.
 	c.collectReturnsLocked()
 
 	switch {
-	case isConfirmed && c.isReturned[publishing]:
+	case isConfirmed && c.isReturned[id]:
 		return newUnroutedError(to.exchange, to.routingKey)
 	case isConfirmed:
 		return nil
@@ -94,34 +108,34 @@ func (c *confirmChannel) publishAndConfirm(to destination, publishing *amqp091.P
 	}
 }
 
-// collectReturnsLocked marks the messages that RabbitMQ has returned. A return doesn't say which
-// publish it came from, so it counts for every message that it could be. That's all of them if it
-// resembles none, since a broker's interceptor may have changed it.
+// add registers a message, unless its identity is taken.
+func (c *confirmChannel) add(id identity) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if _, isTaken := c.isReturned[id]; isTaken {
+		return false
+	}
+	c.isReturned[id] = false
+	return true
+}
+
+// collectReturnsLocked marks the messages that RabbitMQ has returned.
 func (c *confirmChannel) collectReturnsLocked() {
 	for len(c.returns) > 0 {
 		returned := <-c.returns
 
-		waiting := slices.Collect(maps.Keys(c.isReturned))
-		isOther := func(publishing *amqp091.Publishing) bool { return !resembles(returned, publishing) }
-		if suspects := slices.DeleteFunc(slices.Clone(waiting), isOther); len(suspects) > 0 {
-			waiting = suspects
+		id := identify(returned.Headers, returned.MessageId, returned.Body)
+		if _, isKnown := c.isReturned[id]; isKnown {
+			c.isReturned[id] = true
+			continue
 		}
-		for _, publishing := range waiting {
-			c.isReturned[publishing] = true
-		}
-	}
-}
 
-// resembles compares the bodies, the message IDs and the text headers, which include the event ID.
-func resembles(returned amqp091.Return, publishing *amqp091.Publishing) bool {
-	for name, value := range publishing.Headers {
-		sent, wasText := value.(string)
-		received, isText := returned.Headers[name].(string)
-		if wasText && isText && sent != received {
-			return false
+		// A plugin or proxy has changed the message, so it could be any of them.
+		for suspect := range c.isReturned {
+			c.isReturned[suspect] = true
 		}
 	}
-	return returned.MessageId == publishing.MessageId && bytes.Equal(returned.Body, publishing.Body)
 }
 
 // closeCauseLocked returns the error that has closed the channel.
