@@ -53,7 +53,8 @@ func fitInFrame(publishing *amqp091.Publishing, frameMax int) error {
 	if metadataSize(publishing)+frameReserve > frameMax {
 		name, size := longestHeader(publishing.Headers)
 		return fmt.Errorf("amqpmessage: the message's metadata is too large for RabbitMQ; "+
-			"move the largest entry, %q (%d bytes), to the payload",
+			"its largest entry is %q (%d bytes), so move that to the payload; if the message is in an outbox, "+
+			"remove the entry with idempotency correct-outbox OUTBOX NUMBER --remove-metadata NAME",
 			name, size)
 	}
 	return nil
