@@ -29,22 +29,12 @@ func TestConcurrentMessagesAreRoutedOrReturnedAlone(t *testing.T) {
 			t.Parallel()
 			s := newSharing(t, nil)
 			messages := numbered(300)
-			for i, msg := range messages {
+			for _, msg := range messages {
 				change(msg)
-				if i%3 != 0 {
-					delete(msg.Metadata, "route")
-				}
 			}
 
-			for i, err := range s.publishAtOnce(messages) {
-				if i%3 == 0 {
-					require.NoError(t, err)
-				} else {
-					require.ErrorContains(t, err, "no queue is bound")
-				}
-			}
+			s.requireEveryThirdIsRouted(messages)
 
-			require.Len(t, s.stored(), 100)
 			require.Equal(t, 3, s.wire.counts().channels)
 		})
 	}
@@ -53,19 +43,18 @@ func TestConcurrentMessagesAreRoutedOrReturnedAlone(t *testing.T) {
 func TestMessagesThatDifferOnlyInAHeaderGetTheirOwnResults(t *testing.T) {
 	t.Parallel()
 	s := newSharing(t, nil)
-	routed := numbered(1)[0]
+	messages := numbered(30)
+	for _, msg := range messages {
+		msg.UUID = "same"
+	}
 
-	errs := s.publishAtOnce([]*message.Message{routed, message.NewMessage(routed.UUID, nil)})
-
-	require.NoError(t, errs[0])
-	require.ErrorContains(t, errs[1], "no queue is bound")
-	require.Len(t, s.stored(), 1)
+	s.requireEveryThirdIsRouted(messages)
 }
 
 func TestAReturnedMessageFailsEvenIfItWasChanged(t *testing.T) {
 	t.Parallel()
 	s := newSharing(t, nil)
-	s.wire.hold()
+	s.wire.hold(t)
 	result := s.start("topic", message.NewMessage("1", []byte("before")))
 	await(t, func() bool { return s.wire.replaceHeld("before", "after!") })
 
@@ -181,7 +170,7 @@ func TestABusyDestinationDoesNotKeepTheOnlyChannel(t *testing.T) {
 			s.publisher = newPublisher(t, s.config)
 			messages := numbered(6)
 
-			s.wire.hold()
+			s.wire.hold(t)
 			var results []<-chan error
 			for i, msg := range messages {
 				results = append(results, s.start(strconv.Itoa(i%2), msg))
@@ -201,7 +190,7 @@ func TestMessagesInFlightFailWithTheirConnection(t *testing.T) {
 	t.Parallel()
 	s := newSharing(t, nil)
 	messages := numbered(200)
-	s.wire.hold()
+	s.wire.hold(t)
 	var results []<-chan error
 	for _, msg := range messages {
 		results = append(results, s.start("topic", msg))
@@ -240,6 +229,25 @@ func newSharing(t *testing.T, arguments amqp091.Table) *sharing {
 	return s
 }
 
+// requireEveryThirdIsRouted takes the route from the other messages, and publishes them all.
+func (s *sharing) requireEveryThirdIsRouted(messages []*message.Message) {
+	s.Helper()
+	for i, msg := range messages {
+		if i%3 != 0 {
+			delete(msg.Metadata, "route")
+		}
+	}
+
+	for i, err := range s.publishAtOnce(messages) {
+		if i%3 == 0 {
+			require.NoError(s, err)
+		} else {
+			require.ErrorContains(s, err, "no queue is bound")
+		}
+	}
+	require.Len(s, s.stored(), len(messages)/3)
+}
+
 func (s *sharing) publishAtOnce(messages []*message.Message) []error {
 	s.Helper()
 	return s.publishAtOnceTo(messages, func(int) string { return "topic" })
@@ -249,7 +257,7 @@ func (s *sharing) publishAtOnce(messages []*message.Message) []error {
 func (s *sharing) publishAtOnceTo(messages []*message.Message, topic func(i int) string) (errs []error) {
 	s.Helper()
 	sent := s.wire.counts().messages
-	s.wire.hold()
+	s.wire.hold(s.T)
 
 	var results []<-chan error
 	for i, msg := range messages {
@@ -342,7 +350,11 @@ func (w *wire) dial(network, address string) (net.Conn, error) {
 	return wireConn{Conn: conn, wire: w}, err
 }
 
-func (w *wire) hold() {
+// hold lasts at most as long as the test, since closing the publisher waits for its messages.
+func (w *wire) hold(t *testing.T) {
+	t.Helper()
+	t.Cleanup(w.release)
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
@@ -353,7 +365,9 @@ func (w *wire) release() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	_, _ = w.conn.Write(w.held) // The client notices a broken connection by itself.
+	if len(w.held) > 0 {
+		_, _ = w.conn.Write(w.held) // The client notices a broken connection by itself.
+	}
 	w.held, w.isHolding = nil, false
 }
 
