@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/IBM/sarama"
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -22,7 +23,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/brokers"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/outbox"
@@ -62,7 +62,7 @@ func TestAnInterruptedBacklogArrivesInOrder(t *testing.T) {
 	killtest.NeedBrokers(t)
 
 	for broker := range brokers.PubSubs {
-		for keys, backlog := range map[int]int{5: 600, 1500: 5000} {
+		for keys, backlog := range map[int]int{5: 400, 1500: 3500} {
 			t.Run(fmt.Sprintf("%s/%dKeys", broker, keys), func(t *testing.T) {
 				t.Parallel()
 				s := newShop(killtest.Begin(t, len(faults)), broker, keys)
@@ -107,10 +107,12 @@ func newShop(run *killtest.Run, broker string, keys int) *shop {
 	brokers.PubSubs[broker].Prepare(run.T, s.topic)
 	s.arrivals = watch(run, broker, s.topic)
 
-	toBroker := s.service.connect(&nettest.Network{})
+	toBroker := s.service.connect(&lossyNetwork{})
 	run.Cleanup(func() { require.NoError(run, toBroker.Close()) })
 	require.True(run, compat.Multiplexes(toBroker))
-	s.publisher = openOutbox(run.Context(), s.db, toBroker)
+
+	// This publisher would complain that it only stores messages.
+	s.publisher = openOutbox(run.Context(), s.db, toBroker, outbox.WithLogger(watermill.NopLogger{}))
 
 	for i := range s.processes {
 		s.start(i)

@@ -4,8 +4,10 @@ import (
 	"bufio"
 	"context"
 	"database/sql"
+	"net"
 	"os"
 	"strings"
+	"sync/atomic"
 
 	"github.com/IBM/sarama"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
@@ -32,7 +34,8 @@ type service struct {
 }
 
 func (s service) Serve(ctx context.Context, _ killtest.Random) error {
-	var toDatabase, toBroker nettest.Network
+	var toDatabase nettest.Network
+	var toBroker lossyNetwork
 
 	config := killtest.Must(pgx.ParseConfig(s.Database + "&application_name=" + s.Name))
 	config.DialFunc = toDatabase.DialContext
@@ -42,8 +45,8 @@ func (s service) Serve(ctx context.Context, _ killtest.Random) error {
 
 	commands := map[string]func(){
 		"cut-database": func() { toDatabase.Down() },
-		"cut-broker":   func() { toBroker.Down() },
-		"restore":      func() { toDatabase.Up(); toBroker.Up() },
+		"cut-broker":   func() { toBroker.isFailing.Store(true) },
+		"restore":      func() { toDatabase.Up(); toBroker.isFailing.Store(false) },
 	}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		commands[lines.Text()]()
@@ -52,9 +55,9 @@ func (s service) Serve(ctx context.Context, _ killtest.Random) error {
 	return publisher.Shutdown()
 }
 
-func openOutbox(ctx context.Context, db *sql.DB, broker message.Publisher) *outbox.Publisher {
+func openOutbox(ctx context.Context, db *sql.DB, broker message.Publisher, opts ...outbox.Option) *outbox.Publisher {
 	byKey := outbox.WithKey(func(_ string, msg *message.Message) string { return keyOf(msg) })
-	return killtest.Must(outbox.OpenPublisher(ctx, db, broker, byKey))
+	return killtest.Must(outbox.OpenPublisher(ctx, db, broker, append(opts, byKey)...))
 }
 
 // keyOf returns "7" for the messages "7/1" and "7/2".
@@ -63,7 +66,7 @@ func keyOf(msg *message.Message) string {
 	return key
 }
 
-func (s service) connect(network *nettest.Network) message.Publisher {
+func (s service) connect(network *lossyNetwork) message.Publisher {
 	if s.Broker == "rabbitmq" {
 		config := amqp.NewDurablePubSubConfig(os.Getenv(string(servers.RabbitMQ)), nil)
 		config.Connection.AmqpConfig = &amqp091.Config{Dial: network.Dial}
@@ -102,4 +105,34 @@ func (p stampingPublisher) Publish(topic string, messages ...*message.Message) e
 		killtest.Report("failed", "")
 	}
 	return err
+}
+
+// lossyNetwork makes connections that silently lose a write before they break. Merely closing them
+// would still deliver the messages in flight, and so hide a false success.
+type lossyNetwork struct {
+	isFailing atomic.Bool
+}
+
+func (n *lossyNetwork) Dial(network, address string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(context.Background(), network, address)
+	if err != nil {
+		return nil, err
+	}
+	return lossyConn{Conn: conn, network: n}, nil
+}
+
+// String keeps Sarama's log from reading the field.
+func (*lossyNetwork) String() string { return "lossyNetwork" }
+
+type lossyConn struct {
+	net.Conn
+
+	network *lossyNetwork
+}
+
+func (c lossyConn) Write(data []byte) (int, error) {
+	if c.network.isFailing.Load() {
+		return len(data), c.Close()
+	}
+	return c.Conn.Write(data)
 }
