@@ -47,7 +47,7 @@ func (p *batchingPublisher) Publish(topic string, msgs ...*message.Message) erro
 		return p.Publisher.Publish(topic, msgs...)
 	}
 
-	batch := p.join(refuses(topic, msgs[0].Payload))
+	batch := p.join(refuses(topic, msgs[0].Payload, msgs[0].Metadata))
 	_ = sleep(p.process.alive, time.Until(batch.sendAt))
 
 	p.mu.Lock()

@@ -320,9 +320,9 @@ func (t *Target) Version() string {
 	case t.Call != nil:
 		return digestValues(t.Call.BegunAt.UnixNano(), t.Call.Attempts, string(t.Call.Answer))
 	case t.Correction != nil && t.OutboxMessage != nil:
-		return digestValues(t.OutboxMessage.Stamp, t.Correction.OldTopic, digest(t.Correction.Before))
+		return digestValues(t.OutboxMessage.Stamp, t.Correction.OldTopic, digest(t.Correction.Before), digestMetadata(t.Correction.OldMetadata))
 	case t.Correction != nil:
-		return digest(t.Correction.Before)
+		return digest(t.Correction.Before) + digestMetadata(t.Correction.OldMetadata)
 	case len(t.overtaken) > 0:
 		return digestValues(digestParked(t.Parked), t.overtaken)
 	case t.Parked != nil:
