@@ -185,24 +185,25 @@ func TestDiscardDoesNotInterruptAnotherMessage(t *testing.T) {
 func TestNothingIsReadBehindAHangingMessage(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
-		s, broker, trace := setup(t), newBroker(), &tracer{}
+		s, broker := setup(t), newBroker()
 		broker.refuse = func(msg *message.Message) error {
 			<-msg.Context().Done()
 			return msg.Context().Err()
 		}
-		statementsPerSecond := func() int64 {
-			pass(2 * outboxes.FreshFor)
-			trace.statements.Store(0)
-			pass(time.Second)
-			return trace.statements.Load()
-		}
+		var loads atomic.Int64
+		trace := &tracer{before: func(_ context.Context, statement string) {
+			if strings.Contains(statement, ", payload from") {
+				loads.Add(1)
+			}
+		}}
 		s.storeQuietly(t, "a 1", "a 2")
 		s.traced(t, trace, byFirstWord).forward(t, broker)
-		before := statementsPerSecond()
+		pass(2 * outboxes.FreshFor)
 
 		s.storeQuietly(t, "a 3")
+		pass(2 * time.Second)
 
-		require.LessOrEqual(t, statementsPerSecond(), before)
+		require.EqualValues(t, 2, loads.Load(), "only the scans that find new messages load them")
 	})
 }
 
