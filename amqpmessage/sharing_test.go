@@ -82,29 +82,43 @@ func TestOnlyTheMessagesThatAFullQueueRejectsFail(t *testing.T) {
 
 func TestAnInvalidMessageFailsAlone(t *testing.T) {
 	t.Parallel()
-	for _, property := range []string{"expiration", "user_id"} {
+	for _, property := range []string{"expiration", "user_id", "CC", "BCC"} {
 		t.Run(property, func(t *testing.T) {
 			t.Parallel()
 			s := newSharing(t, amqp091.Table{"x-queue-type": "quorum"})
 			messages := numbered(20)
 			messages[10].Metadata.Set(property, "invalid")
-			healthy := uuids(slices.Delete(slices.Clone(messages), 10, 11))
 
-			publish := func() {
-				errs := s.publishAtOnce(messages)
-				require.ErrorContains(t, errs[10], property)
-				require.Equal(t, make([]error, len(healthy)), slices.Delete(errs, 10, 11))
-			}
+			errs := s.publishAtOnce(messages)
 
-			publish()
-			require.ElementsMatch(t, healthy, slices.Compact(slices.Sorted(slices.Values(s.stored()))))
-
-			// A retry of the invalid message costs the others no more duplicates.
-			sent := s.wire.counts().messages
-			publish()
-			require.Equal(t, sent+len(messages), s.wire.counts().messages)
+			require.ErrorContains(t, errs[10], property)
+			require.Equal(t, make([]error, 19), slices.Delete(errs, 10, 11))
+			require.Equal(t, 20, s.wire.counts().messages)
+			require.ElementsMatch(t, uuids(slices.Delete(messages, 10, 11)), s.stored())
 		})
 	}
+}
+
+func TestAnUnforeseenRefusalFailsAlone(t *testing.T) {
+	t.Parallel()
+	s := newSharing(t, amqp091.Table{"x-queue-type": "quorum"})
+	messages := numbered(20)
+	messages[10].Metadata.Set("reply_to", "amq.rabbitmq.reply-to")
+	healthy := uuids(slices.Delete(slices.Clone(messages), 10, 11))
+
+	publish := func() {
+		errs := s.publishAtOnce(messages)
+		require.ErrorContains(t, errs[10], "reply consumer")
+		require.Equal(t, make([]error, len(healthy)), slices.Delete(errs, 10, 11))
+	}
+
+	publish()
+	require.ElementsMatch(t, healthy, slices.Compact(slices.Sorted(slices.Values(s.stored()))))
+
+	// A retry of the refused message costs the others no more duplicates.
+	sent := s.wire.counts().messages
+	publish()
+	require.Equal(t, sent+len(messages), s.wire.counts().messages)
 }
 
 func TestAMessageThatIsTooLargeFailsAlone(t *testing.T) {
@@ -321,6 +335,7 @@ type propertyMarshaler struct {
 func (m propertyMarshaler) Marshal(msg *message.Message) (amqp091.Publishing, error) {
 	publishing, err := m.Marshaler.Marshal(msg)
 	publishing.Expiration, publishing.UserId = msg.Metadata["expiration"], msg.Metadata["user_id"]
+	publishing.ReplyTo = msg.Metadata["reply_to"]
 	return publishing, err
 }
 

@@ -263,6 +263,26 @@ func TestLargeRefusedMessageIsRetriedLessOften(t *testing.T) {
 	}
 }
 
+func TestLargeMessagesDoNotDelayTheRecoveryOfOthers(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		recoversAt := time.Now().Add(8 * time.Second)
+		broker.refuse = func(msg *message.Message) error {
+			if len(msg.Payload) > 1<<20 || time.Now().Before(recoversAt) {
+				return errors.New("refused")
+			}
+			return nil
+		}
+		s.storeQuietly(t, "a "+strings.Repeat("x", 12<<20), "b small")
+		s.traced(t, &tracer{}, byFirstWord).forward(t, broker)
+
+		pass(time.Until(recoversAt) + 2*time.Second)
+
+		require.EqualValues(t, 1, s.waiting(t))
+	})
+}
+
 // newBatchingBroker rejects the calls that come within latency of each other as one batch, if there are more
 // than limit or one's payload is "bad". A payload that starts with "other" never shares a batch.
 func newBatchingBroker(latency time.Duration, limit int) (_ *broker, healthyRejected *atomic.Int64) {

@@ -154,10 +154,11 @@ func TestOutboxMakesManyConcurrentCallsToKafka(t *testing.T) {
 	s, _ := setupKafka(t)
 	broker := s.Publisher(t)
 	require.True(t, compat.Multiplexes(broker))
-	require.False(t, compat.Multiplexes(struct {
-		observed
-		fallback message.Publisher
-	}{observed{Publisher: broker}, observed{}}))
+	require.False(t, compat.Multiplexes(struct{ message.Publisher }{broker}), "a user's decorator may act on a batch's error")
+
+	transformed, err := message.MessageTransformPublisherDecorator(func(*message.Message) {})(broker)
+	require.NoError(t, err)
+	require.True(t, compat.Multiplexes(transformed))
 
 	var calls atomic.Int64
 	allHaveBegun, release := context.WithCancel(t.Context())

@@ -102,11 +102,30 @@ func brokerOf(pub message.Publisher) string {
 var multiplexingTypes = regexp.MustCompile(`^github\.com/(ThreeDotsLabs/watermill-kafka/.*\.Publisher|` +
 	`watermill-idempotency/idempotency/amqpmessage\.publisher)$`)
 
-// Multiplexes reports whether a call to pub is known to cost its broker no connection or channel.
+// knownWrappers matches the packages whose decorators pass on a publisher's errors.
+var knownWrappers = regexp.MustCompile(`^github\.com/(ThreeDotsLabs/watermill|watermill-idempotency/idempotency)(/|$)`)
+
+// Multiplexes reports whether pub is known to send concurrent calls in batches. A user's decorator rules
+// that out, since it may take the rejection of a large batch for that of its message, and drop it.
 func Multiplexes(pub message.Publisher) bool {
-	return !slices.ContainsFunc(innermost(reflect.ValueOf(pub), 0), func(v reflect.Value) bool {
-		return !v.IsValid() || !multiplexingTypes.MatchString(v.Type().PkgPath()+"."+v.Type().Name())
-	})
+	return multiplexes(reflect.ValueOf(pub), 0)
+}
+
+func multiplexes(v reflect.Value, depth int) bool {
+	v = concrete(v)
+	if v.Kind() != reflect.Struct || depth > limits.MaxWrappers {
+		return false
+	}
+	if multiplexingTypes.MatchString(v.Type().PkgPath() + "." + v.Type().Name()) {
+		return true
+	}
+
+	for field, value := range v.Fields() {
+		if field.Type.Implements(publisherType) {
+			return knownWrappers.MatchString(v.Type().PkgPath()) && multiplexes(value, depth+1)
+		}
+	}
+	return false
 }
 
 // batchRejections are the codes with which Kafka rejects a whole batch for its size or for one of its
