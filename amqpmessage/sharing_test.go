@@ -336,6 +336,11 @@ func (m propertyMarshaler) Marshal(msg *message.Message) (amqp091.Publishing, er
 	publishing, err := m.Marshaler.Marshal(msg)
 	publishing.Expiration, publishing.UserId = msg.Metadata["expiration"], msg.Metadata["user_id"]
 	publishing.ReplyTo = msg.Metadata["reply_to"]
+	for _, name := range []string{"CC", "BCC"} {
+		if value, ok := msg.Metadata[name]; ok {
+			publishing.Headers[name] = value
+		}
+	}
 	return publishing, err
 }
 

@@ -42,7 +42,7 @@ func TestReadAheadStopsAtAFailedMessage(t *testing.T) {
 	for name, fail := range map[string]func() error{
 		"error":     func() error { return errors.New("no route") },
 		"rejection": func() error { return sarama.ErrMessageSizeTooLarge },
-		"panic":     func() error { return (*new(func() error))() },
+		"panic":     func() error { panic("bug") }, //nolint:forbidigo // The outbox has to survive it.
 		"Goexit":    func() error { runtime.Goexit(); return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
