@@ -17,6 +17,10 @@ const grace = 3 * time.Second
 // followers each get a row for each event, and a message if there is an outbox.
 var followers = []string{"a", "b"}
 
+// errFirstIteration marks an error that a handler has to return, since the store can't see that loss. See
+// docs/guides/middleware.md.
+var errFirstIteration = errors.New("the Timeout expired during a loop's first iteration")
+
 // notifyCarelessly is the last work of a handler. It returns nil if the end of its context
 // interrupts it, whatever is still missing. It never calls Err, since the library would notice that.
 func (in *instance) notifyCarelessly(handler string, msgs []*message.Message) error {
@@ -34,7 +38,7 @@ func (in *instance) notifyCarelessly(handler string, msgs []*message.Message) er
 			err = in.notify(msg.Context(), handler+"/"+msg.UUID, in.unit/time.Duration(4*len(msgs)))
 		}
 	}
-	if !isContextError(err) {
+	if !isContextError(err) || errors.Is(err, errFirstIteration) {
 		return err
 	}
 	for _, msg := range msgs {
@@ -78,7 +82,8 @@ func (in *instance) request(ctx context.Context, takes time.Duration) error {
 // notify ignores the errors of its look-ups, so the end of the context shows only in its rows and statements.
 func (in *instance) notify(ctx context.Context, subject string, usual time.Duration) error {
 	var follower string
-	return in.forEach(ctx, "select '"+strings.Join(followers, "' union all select '")+"'", &follower, func() error {
+	var lastErr error
+	notifyFollower := func() error {
 		_ = in.lookUp(ctx, usual)
 		// A cancelled savepoint would wait for a mutex during Publish, and that stops the simulated clock.
 		err := in.exec(ctx, "insert into notice values ('"+subject+"')")
@@ -88,7 +93,16 @@ func (in *instance) notify(ctx context.Context, subject string, usual time.Durat
 		msg := message.NewMessageWithContext(ctx, watermill.NewUUID(), []byte(subject))
 		msg.Metadata = message.Metadata{"key": follower, "follower": follower}
 		return in.outbox.Publish(string(notified), msg)
+	}
+
+	err := in.forEach(ctx, "select '"+strings.Join(followers, "' union all select '")+"'", &follower, func() error {
+		lastErr = notifyFollower()
+		return lastErr
 	})
+	if errors.Is(err, context.DeadlineExceeded) && follower == followers[0] && lastErr == nil {
+		return errors.Join(err, errFirstIteration)
+	}
+	return err
 }
 
 // hasShutDownBy reports whether the shutdown of an instance had begun at a time.
