@@ -22,7 +22,7 @@ const (
 	multiplexedSenders = 1024
 
 	// maxLoadedMessages limits the messages that all runs have together, and maxRunMessages those of one.
-	maxLoadedMessages = 4096
+	maxLoadedMessages = 8192
 	maxRunMessages    = 256
 
 	// firstRunMessages is how many messages are loaded for an ordering key until its pace is known.
