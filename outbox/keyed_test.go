@@ -42,7 +42,7 @@ func TestReadAheadStopsAtAFailedMessage(t *testing.T) {
 	for name, fail := range map[string]func() error{
 		"error":     func() error { return errors.New("no route") },
 		"rejection": func() error { return sarama.ErrMessageSizeTooLarge },
-		"panic":     func() error { panic("bug") }, //nolint:forbidigo // The outbox has to survive it.
+		"panic":     func() error { panic("bug") },
 		"Goexit":    func() error { runtime.Goexit(); return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -279,7 +279,7 @@ func TestLargeMessagesDoNotDelayTheRecoveryOfOthers(t *testing.T) {
 
 		pass(time.Until(recoversAt) + 2*time.Second)
 
-		require.EqualValues(t, 1, s.waiting(t))
+		require.Equal(t, 1, s.waiting(t))
 	})
 }
 
