@@ -41,6 +41,19 @@ func TestScansListLittleMoreThanTheyIndex(t *testing.T) {
 	require.Equal(t, backlog, idx.indexed.count, "each walk must double the index")
 }
 
+func TestStepAddsSeveralPagesOfSkippedMessages(t *testing.T) {
+	t.Parallel()
+	idx, table := newIndex(), listed{}.plus(10*pageSize, 1)
+	table.walk(t, &idx)
+
+	step, err := idx.readStep(t.Context(), table, nil, dialect.OffsetRange{})
+
+	require.NoError(t, err)
+	require.Len(t, step.newMessages, maxNewPerStep)
+	require.EqualValues(t, pageSize+1, step.newMessages[0].Offset)
+	require.EqualValues(t, pageSize+maxNewPerStep, step.scan.after)
+}
+
 func TestScanDoesNotEndBeforeAnIndexedMessage(t *testing.T) {
 	t.Parallel()
 	const backlog = 50_000

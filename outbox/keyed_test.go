@@ -268,7 +268,11 @@ func TestLargeMessagesDoNotDelayTheRecoveryOfOthers(t *testing.T) {
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, broker := setup(t), newBroker()
 		recoversAt := time.Now().Add(8 * time.Second)
+		var smallAttempts atomic.Int64
 		broker.refuse = func(msg *message.Message) error {
+			if string(msg.Payload) == "b small" {
+				smallAttempts.Add(1)
+			}
 			if len(msg.Payload) > 1<<20 || time.Now().Before(recoversAt) {
 				return errors.New("refused")
 			}
@@ -280,6 +284,7 @@ func TestLargeMessagesDoNotDelayTheRecoveryOfOthers(t *testing.T) {
 		pass(time.Until(recoversAt) + 2*time.Second)
 
 		require.Equal(t, 1, s.waiting(t))
+		require.GreaterOrEqual(t, smallAttempts.Load(), int64(7), "the small message is retried about every second")
 	})
 }
 
