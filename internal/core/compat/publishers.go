@@ -105,8 +105,8 @@ var multiplexingTypes = regexp.MustCompile(`^github\.com/(ThreeDotsLabs/watermil
 // knownWrappers matches the packages whose decorators pass on a publisher's errors.
 var knownWrappers = regexp.MustCompile(`^github\.com/(ThreeDotsLabs/watermill|watermill-idempotency/idempotency)(/|$)`)
 
-// Multiplexes reports whether pub is known to send concurrent calls in batches. A user's decorator rules
-// that out, since it may take the rejection of a large batch for that of its message, and drop it.
+// Multiplexes reports whether pub is known to send concurrent calls in batches. It's false behind a
+// user's decorator, which might dead-letter healthy messages when Kafka rejects their whole batch.
 func Multiplexes(pub message.Publisher) bool {
 	return multiplexes(reflect.ValueOf(pub), 0)
 }
