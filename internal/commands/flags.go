@@ -197,7 +197,7 @@ func (f *Flags) resolve() (err error) {
 	case f.Delays && len(f.Outboxes) == 0:
 		return errors.New("--delays needs an outbox; add --outbox, or --outbox=NAME if it has a name")
 	case slices.Contains(f.given, "--since"):
-		f.Since, err = parseSince(f.SinceText)
+		f.Since, err = ParseSince(f.SinceText)
 	case f.olderThanText != "":
 		f.OlderThan, err = parseAge(f.olderThanText)
 	default:

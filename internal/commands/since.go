@@ -61,10 +61,10 @@ var zoneOffsets = map[string]string{
 // [time.Time.String] appends. The first group is the offset.
 var goTimeSuffix = regexp.MustCompile(`( [+-]\d{4}) ([A-Za-z]{3,5}|[+-]\d+)( m=\S+)?\s*$`)
 
-// parseSince parses the value of --since. It refuses a time whose zone is missing or ambiguous. A
+// ParseSince parses the value of --since. It refuses a time whose zone is missing or ambiguous. A
 // guess could be hours off, and the deleted claims would then not match the writes that the user
 // has undone.
-func parseSince(text string) (time.Time, error) {
+func ParseSince(text string) (time.Time, error) {
 	normalized := normalizeZone(text)
 
 	for _, layout := range timeLayouts {

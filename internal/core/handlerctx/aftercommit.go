@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/rerun"
 	"github.com/watermill-idempotency/idempotency/internal/fault"
 )
 
@@ -52,6 +53,10 @@ func (c *Context) RunAfterCommit(
 	callbacks := c.afterCommit
 	c.afterCommit = nil
 	if len(callbacks) == 0 {
+		return false
+	}
+	if replay := rerun.From(ctx); replay != nil {
+		replay.SkipCallbacks()
 		return false
 	}
 

@@ -1,0 +1,258 @@
+package replay
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/core/rerun"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// callSource marks the copy's rows that hold a call's saved and changed request.
+const callSource = "idempotency_call"
+
+// errUnsafeStart marks a refusal at the first event. No progress is lost by putting the replay back, and
+// the user can then change any flag.
+var errUnsafeStart = errors.New("the first event showed that the replay isn't safe")
+
+// omissions is what the handler did that the replay has left out, or handled as a failure.
+type omissions struct {
+	mu            sync.Mutex // guards the fields below
+	topics        []string
+	hasCallbacks  bool
+	finalFailures int
+}
+
+// runEvents runs the events in the order in which the search found them.
+func (c *command) runEvents(ctx context.Context, events *eventList) error {
+	if len(events.inOrder) == 0 {
+		return nil
+	}
+
+	g, err := c.newGuard(ctx)
+	if err != nil {
+		return err
+	}
+
+	bar := newProgress(c.out, "Replaying", len(events.inOrder))
+	defer bar.end()
+
+	done := 0
+	for msg, err := range c.messages(ctx) {
+		if err != nil {
+			return err
+		}
+
+		id, err := c.handler.Events.ID(msg)
+		e := events.byID[id.Stored]
+		if err != nil || e == nil || e.hasRun || !c.hasContent(msg, e) {
+			continue
+		}
+		if e != events.inOrder[done] {
+			break
+		}
+
+		if err := c.runEvent(ctx, g, e, msg, bar); err != nil {
+			if done == 0 && g.isUnsafe && !c.isContinuing {
+				return fmt.Errorf("%w: %w", errUnsafeStart, err)
+			}
+			return fmt.Errorf("stopped at the event %q: %w", e.id, err)
+		}
+
+		e.hasRun = true
+		done++
+		bar.set(done)
+		if done == len(events.inOrder) {
+			return nil
+		}
+	}
+	return fmt.Errorf("the event %q has moved or left the history since the search", events.inOrder[done].id)
+}
+
+// runEvent delivers an event until it has committed or failed.
+func (c *command) runEvent(ctx context.Context, g *guard, e *listedEvent, msg *message.Message, bar *progress) error {
+	for {
+		d := &delivery{command: c, guard: g, event: e, err: errors.New("other middleware didn't pass the event on to the handler")}
+
+		attempt := msg.Copy()
+		attempt.SetContext(rerun.WithEvent(msg.Context(), d))
+		if payload, ok := c.payloads[e.id]; ok {
+			attempt.Payload = payload
+		}
+
+		c.handler.Deliver(attempt)
+		select {
+		case <-attempt.Acked():
+		case <-attempt.Nacked():
+		}
+
+		var overwrite *overwriteError
+		switch {
+		case errors.Is(d.refusal, errProbed):
+		case errors.As(d.refusal, &overwrite):
+			bar.end()
+			c.printf("%v.\n", overwrite)
+			if err := c.confirmDiscard("Overwrite those columns, in every such row?"); err != nil {
+				g.isUnsafe = true
+				return err
+			}
+			g.accept(overwrite)
+		case d.refusal != nil:
+			return d.refusal
+		case d.err != nil && ctx.Err() != nil:
+			return ctx.Err()
+		default:
+			return d.err
+		}
+	}
+}
+
+// delivery supervises one delivery of an event. It implements [rerun.Event].
+type delivery struct {
+	*command
+
+	guard *guard
+	event *listedEvent
+
+	// refusal is set once the replay has stopped the delivery. The handler can't swallow it.
+	refusal error
+
+	// hasMessages is guarded by the mutex of omissions.
+	hasMessages bool
+
+	err error
+}
+
+// Handle implements [rerun.Event].
+func (d *delivery) Handle(ctx context.Context, raw any, handle func() error) error {
+	if d.refusal != nil {
+		return rerun.ErrStopped
+	}
+
+	// The lock on the replay keeps the event from committing after a put-back.
+	tx := d.db.join(raw)
+	var isReady bool
+	var lastCopy int64
+	err := tx.scan(ctx, `with claim as (update {schema}idempotency_claim set topic = $4, fingerprint = coalesce(nullif($5::bytea, ''), fingerprint)
+			where subscriber_id = (select $2::text) and event_id = $3 and topic = '`+pause.ReplayTopic+`' returning 1)
+		select exists (select from claim) and exists (select from {schema}idempotency_replay where id = $1 and state = 'undone' for key share),
+			coalesce((select id from {schema}idempotency_replay_copy where replay_id = $1 order by id desc limit 1), 0)
+		from `+startCopy, []any{d.record.ID, d.subscriberID, d.event.id, d.handler.Topic, d.event.fingerprint}, &isReady, &lastCopy)
+	if err != nil {
+		return err
+	}
+	if !isReady {
+		return d.refuse(errors.New("other middleware has changed the event's ID, or the replay has been put back"))
+	}
+
+	if err := handle(); err != nil {
+		return err
+	}
+
+	if d.isNewMessageLost() {
+		d.guard.isUnsafe = true
+		return d.refuse(errors.New("the event has no claim and publishes a message, which may never have been sent; " +
+			"rebuild with a handler that publishes nothing"))
+	}
+	return d.check(ctx, tx, lastCopy, handle)
+}
+
+func (d *delivery) isNewMessageLost() bool {
+	d.omitted.mu.Lock()
+	defer d.omitted.mu.Unlock()
+
+	return d.hasMessages && !d.event.hadClaim && d.record.MayHaveNewEvents
+}
+
+func (d *delivery) refuse(err error) error {
+	if d.refusal == nil {
+		d.refusal = err
+	}
+	return rerun.ErrStopped
+}
+
+// Respond implements [rerun.Event].
+func (d *delivery) Respond(
+	ctx context.Context, name, key string, request []byte, isSame func(a, b []byte) bool,
+) ([]byte, error) {
+	if d.refusal != nil {
+		return nil, rerun.ErrStopped
+	}
+
+	var saved, response []byte
+	err := d.db.Tables.WithConn(ctx, nil, func(conn *sql.Conn) error {
+		query := tables.In(d.db.Tables.Schema)(`select request, answer from {schema}idempotency_call where name = $1 and key = $2`)
+		if err := conn.QueryRowContext(ctx, query, name, key).Scan(&saved, &response); !errors.Is(err, sql.ErrNoRows) {
+			return err
+		}
+		return nil
+	})
+
+	id := name + "/" + key
+	switch {
+	case err != nil:
+		return nil, err
+	case response == nil && d.record.AllowsNewCalls:
+		return nil, nil
+	case saved == nil:
+		return nil, d.refuse(fmt.Errorf("the call %q has no record, so the replay would make it; if its operation key has changed, "+
+			"fix the handler; if the bad release never made the call, add --allow-new-calls", id))
+	case response == nil:
+		return nil, d.refuse(fmt.Errorf("the call %q has no response; settle it first (see docs/guides/operate.md#settle-uncertain-calls)", id))
+	case isSame(saved, request):
+		return response, nil
+	case !d.record.AcceptsRequests:
+		return nil, d.refuse(fmt.Errorf("the call %q was made with another request; if your fix changes it on purpose, "+
+			"add --accept-changed-requests to use the saved responses and get a list of the differences", id))
+	}
+
+	return response, d.db.transact(ctx, func(tx txn) error {
+		return tx.exec(ctx, `insert into {schema}idempotency_replay_copy (replay_id, source, part, old_row, new_row) values ($1, $2, $3, $4, $5)`,
+			d.record.ID, callSource, id, string(saved), string(request))
+	})
+}
+
+// Drop implements [rerun.Event].
+func (d *delivery) Drop(topic string) {
+	d.omitted.mu.Lock()
+	defer d.omitted.mu.Unlock()
+
+	d.hasMessages = true
+	if topic != "" && len(d.omitted.topics) < maxListed {
+		d.omitted.topics = union(d.omitted.topics, []string{topic})
+	}
+}
+
+// SkipCallbacks implements [rerun.Event].
+func (d *delivery) SkipCallbacks() {
+	d.omitted.mu.Lock()
+	defer d.omitted.mu.Unlock()
+
+	d.omitted.hasCallbacks = true
+}
+
+// End implements [rerun.Event].
+func (d *delivery) End(eventID string, outcome event.Outcome, err error) {
+	d.omitted.mu.Lock()
+	defer d.omitted.mu.Unlock()
+
+	switch {
+	case err != nil:
+		d.err = fmt.Errorf("%w; fix the handler, or leave out the event with \"%s\"", err, skipCommand(d.subscriberID, d.event.id))
+	case eventID != d.event.id:
+	case outcome == event.Failed:
+		d.omitted.finalFailures++
+		d.err = nil
+	case outcome == event.Processed || outcome == event.Duplicate:
+		d.err = nil
+	default:
+		d.err = errors.New("the event was nacked")
+	}
+}

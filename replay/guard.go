@@ -1,0 +1,236 @@
+package replay
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// errProbed rolls back an event that has passed [delivery.probe], so that it can run again for real.
+var errProbed = errors.New("the probe is over")
+
+// guard keeps an event from committing if it repeats work that the undo has left in place.
+type guard struct {
+	tables []tablePreview
+
+	// checked lists the tables in which the guard looks at each change.
+	checked []string
+
+	// ownWriters has the transactions in which the handler first processed the events.
+	ownWriters map[uint32]bool
+
+	// probed has the columns that an event has proved safe to write twice, and accepted has those that
+	// the user allows to be overwritten.
+	probed, accepted map[column]bool
+
+	// isUnsafe is set once the guard has refused an event.
+	isUnsafe bool
+}
+
+// column is a column of a table. Without a name, it stands for inserting or deleting a row.
+type column struct {
+	table, name string
+}
+
+// change is a row of the copy.
+type change struct {
+	ID      int64
+	Source  string
+	Rows    int // 1 for an insert, and -1 for a delete
+	Writer  uint32
+	Changes map[string][2]json.RawMessage
+}
+
+// overwriteError says that an event changes a row that other code may have written to.
+type overwriteError struct {
+	change
+}
+
+func (e *overwriteError) Error() string {
+	what := "deletes it"
+	if e.Rows == 0 {
+		var columns []string
+		for _, name := range slices.Sorted(maps.Keys(e.Changes)) {
+			columns = append(columns, fmt.Sprintf("%s from %.60s to %.60s", name, e.Changes[name][0], e.Changes[name][1]))
+		}
+		what = "changes " + strings.Join(columns, ", and ")
+	}
+	return fmt.Sprintf("A row in %s was last written by other code, or in a savepoint. The replay %s", e.Source, what)
+}
+
+func (ch change) columns() []column {
+	if ch.Rows != 0 {
+		return []column{{table: ch.Source}}
+	}
+
+	var columns []column
+	for name := range ch.Changes {
+		columns = append(columns, column{ch.Source, name})
+	}
+	return columns
+}
+
+func (c *command) newGuard(ctx context.Context) (*guard, error) {
+	g := &guard{
+		checked:    without(c.record.Overwrites, c.record.AddsTo, c.record.UndoTables),
+		ownWriters: make(map[uint32]bool),
+		probed:     make(map[column]bool),
+		accepted:   make(map[column]bool),
+	}
+
+	return g, c.db.transact(ctx, func(tx txn) error {
+		if !c.record.IsRebuild {
+			g.checked = union(g.checked, without(c.record.Tables, c.record.AddsTo, c.record.UndoTables))
+		}
+
+		for _, name := range c.record.Tables {
+			match, err := c.matchOf(ctx, tx, name)
+			if err != nil {
+				return err
+			}
+			g.tables = append(g.tables, tablePreview{name: name, match: match})
+		}
+
+		return tables.QueryEach(ctx, tx.conn, func(row *sql.Rows) error {
+			var writer uint32
+			err := row.Scan(&writer)
+			g.ownWriters[writer] = true
+			return err
+		}, tx.fill(`select writer::text from (`+ownWriters+`) own`), c.subscriberID)
+	})
+}
+
+func (g *guard) accept(overwrite *overwriteError) {
+	for _, col := range overwrite.columns() {
+		g.accepted[col] = true
+	}
+}
+
+// check looks at what the handler has written after the copy's row lastCopy.
+func (d *delivery) check(ctx context.Context, tx txn, lastCopy int64, handle func() error) error {
+	g := d.guard
+
+	written, changes, err := d.readWrites(ctx, tx, lastCopy)
+	if err != nil {
+		return err
+	}
+	if unnamed := without(written, d.record.written()); len(unnamed) > 0 {
+		g.isUnsafe = true
+		return d.refuse(unnamedTablesError(unnamed))
+	}
+
+	var suspects []column
+	var overwrite error
+	for _, ch := range changes {
+		// Transaction IDs wrap around.
+		predatesUndo := ch.Rows <= 0 && int32(ch.Writer-d.record.Writer) < 0 //nolint:gosec // The overflow is the point.
+
+		if slices.Contains(d.record.Tables, ch.Source) {
+			if _, isMoved := ch.Changes["event_id"]; isMoved {
+				g.isUnsafe = true
+				return d.refuse(fmt.Errorf("the handler changes the event_id of rows in %s, so removing them loses earlier events' work; "+
+					"use --overwrites or --undo-sql instead of --table, or --rebuild", ch.Source))
+			}
+			if !predatesUndo {
+				continue
+			}
+		}
+
+		for _, col := range ch.columns() {
+			if !g.probed[col] {
+				suspects = append(suspects, col)
+			}
+			if predatesUndo && !g.ownWriters[ch.Writer] && !g.accepted[col] && !d.record.DiscardsChanges {
+				overwrite = &overwriteError{ch}
+			}
+		}
+	}
+
+	if len(suspects) > 0 {
+		return d.probe(ctx, tx, suspects, handle)
+	}
+	if overwrite != nil {
+		return d.refuse(overwrite)
+	}
+	return nil
+}
+
+func (d *delivery) readWrites(ctx context.Context, tx txn, lastCopy int64) (written []string, changes []change, err error) {
+	err = tx.scan(ctx, `select to_json(array(`+lockedTables+`)), (select coalesce(json_agg(c), '[]') from (
+			select id, source, (new_row is not null)::int - (old_row is not null)::int as rows, writer::text::bigint, changes
+			from {schema}idempotency_replay_copy where replay_id = $1 and id > $2 and source = any($3::text[]) order by id
+		) c)`, tables.Portable([]any{d.record.ID, lastCopy, d.guard.checked}), jsonColumn{&written}, jsonColumn{&changes})
+	return written, changes, err
+}
+
+// probe tests whether writing the suspects twice does harm, by running the handler again on top of
+// its own writes. It always rolls back the event.
+func (d *delivery) probe(ctx context.Context, tx txn, suspects []column, handle func() error) error {
+	stopped := d.refuse(errProbed)
+
+	// An error shows that the handler or a constraint doesn't let the event be applied twice.
+	changes, _ := d.repeat(ctx, tx, handle)
+	if err := ctx.Err(); err != nil {
+		d.refusal = nil
+		return err
+	}
+
+	grown := make(map[column]int)
+	for _, ch := range changes {
+		if !slices.Contains(d.record.Tables, ch.Source) {
+			grown[column{table: ch.Source}] += ch.Rows
+		}
+
+		// Text that differs is usually a time or a random ID.
+		for name, values := range ch.Changes {
+			if values[1][0] != '"' {
+				grown[column{ch.Source, name}]++
+			}
+		}
+	}
+
+	for _, col := range suspects {
+		if grown[col] > 0 {
+			what := "changes " + col.table + "." + col.name
+			if col.name == "" {
+				what = "inserts into " + col.table
+			}
+
+			d.guard.isUnsafe = true
+			d.refusal = fmt.Errorf("each run of an event %s again, so the replay would count it twice; "+
+				"reverse the first runs with --table or --undo-sql, or add --adds-to %s if that does no harm", what, col.table)
+			break
+		}
+		d.guard.probed[col] = true
+	}
+	return stopped
+}
+
+// repeat removes the event's rows as the undo would, runs the handler again, and returns its changes.
+func (d *delivery) repeat(ctx context.Context, tx txn, handle func() error) ([]change, error) {
+	if !d.record.IsRebuild {
+		var counts []int64
+		if err := tx.scan(ctx, deletion(d.guard.tables, "select "+literal(d.event.id)+" as event_id"), nil, jsonColumn{&counts}); err != nil {
+			return nil, err
+		}
+	}
+
+	var lastCopy int64
+	err := tx.scan(ctx, `select max(id) from {schema}idempotency_replay_copy where replay_id = $1`, []any{d.record.ID}, &lastCopy)
+	if err != nil {
+		return nil, err
+	}
+	if err := handle(); err != nil {
+		return nil, err
+	}
+
+	_, changes, err := d.readWrites(ctx, tx, lastCopy)
+	return changes, err
+}

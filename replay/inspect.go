@@ -1,0 +1,145 @@
+package replay
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+)
+
+// This file finds out who wrote which rows. PostgreSQL stamps each row with the transaction that last
+// wrote it, in the column xmin, and an event's rows have the same stamp as its claim. Rows that were
+// written in a savepoint have a stamp of their own, so they look like other code's.
+
+const (
+	// maxListed is how many rows or calls the command prints.
+	maxListed = 20
+
+	// maxScannedBytes bounds the search for tables that the flags leave out. A write to any other
+	// table still stops the replay before it commits.
+	maxScannedBytes = 1 << 30
+
+	inPlaceAdvice = "have the handler update its existing rows (ON CONFLICT DO UPDATE), and use --overwrites instead of --table"
+
+	// ownWriters lists the transactions in which the handler $1 has written undone rows, including
+	// those of the replays that were put back.
+	ownWriters = `select e.writer from {schema}idempotency_replay r join {schema}idempotency_replay_event e on e.replay_id = r.id
+			where r.subscriber_id = $1 and e.writer is not null
+		union all select (plan ->> 'writer')::xid from {schema}idempotency_replay where subscriber_id = $1`
+)
+
+// inspect saves the list of events, and describes their rows. It fails if another handler has written
+// to one, because nothing would run that handler again.
+func (c *command) inspect(ctx context.Context, tx txn, events *eventList) (*preview, error) {
+	if err := c.saveEvents(ctx, tx, events); err != nil {
+		return nil, err
+	}
+
+	p := &preview{}
+	for _, name := range c.record.Tables {
+		match, err := c.matchOf(ctx, tx, name)
+		if err != nil {
+			return nil, err
+		}
+
+		t := tablePreview{name: name, match: match}
+		if err := c.inspectTable(ctx, tx, &t, events); err != nil {
+			return nil, err
+		}
+		p.tables = append(p.tables, t)
+		p.changedRows += t.changedRows
+	}
+	return p, nil
+}
+
+func (c *command) inspectTable(ctx context.Context, tx txn, t *tablePreview, events *eventList) error {
+	rows := t.where(c.listedEvents())
+
+	countEvents := "count(distinct t.event_id)"
+	if c.record.IsRebuild {
+		countEvents = strconv.Itoa(len(events.inOrder))
+	}
+	if err := tx.scan(ctx, `select count(*), `+countEvents+rows, nil, &t.rows, &t.events); err != nil {
+		return fmt.Errorf("find the events' rows in %s: %w", t.name, err)
+	}
+
+	changed := rows + ` and not exists (select from (` + ownWriters + `) own where own.writer = t.xmin)`
+	if events.unclaimed > 0 {
+		// Without their claims, the rows of older events can't be told from other code's.
+		changed += ` and age(t.xmin) <= (select coalesce(max(age(writer)), 2147483647) from (` + ownWriters + `) own)`
+	}
+
+	args := []any{c.subscriberID}
+	if err := tx.scan(ctx, `select count(*)`+changed, args, &t.changedRows); err != nil || t.changedRows == 0 {
+		return err
+	}
+
+	// A restored copy has one transaction for everything, including the handler's own claims.
+	others, err := texts(ctx, tx, `select min(subscriber_id) from {schema}idempotency_claim
+		where xmin in (select t.xmin`+changed+`) group by xmin
+		having min(claimed_at) = max(claimed_at) and bool_and(subscriber_id <> $1) limit 1`, args...)
+	if err != nil {
+		return err
+	}
+	if len(others) > 0 {
+		return fmt.Errorf("another handler, %s, was the last to write some of the rows in %s, and the replay would lose its work; "+
+			"if the replayed handler writes to that table too, %s", others[0], t.name, inPlaceAdvice)
+	}
+
+	t.changed, err = texts(ctx, tx, `select left(to_json(t.*)::text, 200)`+changed+` order by age(t.xmin) limit `+strconv.Itoa(maxListed), args...)
+	return err
+}
+
+// checkForgottenTables fails if some of the latest events have left rows that the undo doesn't cover.
+func (c *command) checkForgottenTables(ctx context.Context, tx txn, p *preview) error {
+	err := tx.exec(ctx, fmt.Sprintf(`create temporary table idempotency_sample on commit drop as
+		select writer from {schema}idempotency_replay_event where replay_id = %d order by claimed_at desc nulls last limit 10000;
+		analyze idempotency_sample`, c.record.ID))
+	if err != nil {
+		return err
+	}
+
+	// A --table without any matching rows may have something else in its event_id column.
+	covered := union(c.record.Overwrites, c.record.AddsTo, c.record.UndoTables)
+	for _, t := range p.tables {
+		if t.rows > 0 {
+			covered = append(covered, t.name)
+		}
+	}
+
+	candidates, err := list[struct{ Name, Part string }](ctx, tx, `select name, part from (
+			select `+rootName+` as name, c.oid::regclass::text as part, sum(pg_relation_size(c.oid)) over (order by pg_relation_size(c.oid), c.oid) as bytes
+			from pg_class c where c.relkind = 'r' and c.relname !~ '^idempotency_' and `+isUserTable+` and `+rootName+` <> all($1::text[])
+				and has_schema_privilege(c.relnamespace, 'usage') and has_table_privilege(c.oid, 'select') and not row_security_active(c.oid)
+		) sized where bytes <= $2`, covered, maxScannedBytes)
+	if err != nil {
+		return err
+	}
+
+	var forgotten []string
+	for _, table := range candidates {
+		var isWritten bool
+		query := `select count(*) > 0 from only ` + table.Part + ` t where t.xmin in (select writer from idempotency_sample)`
+		if err := tx.scan(ctx, query, nil, &isWritten); err != nil {
+			return err
+		}
+
+		if isWritten && slices.Contains(c.record.Tables, table.Name) {
+			return fmt.Errorf("the events wrote to %s, but none of its rows has one of their IDs in event_id; "+
+				"reverse those writes with --undo-sql instead of --table", table.Name)
+		}
+		if isWritten {
+			forgotten = append(forgotten, table.Name)
+		}
+	}
+
+	if len(forgotten) > 0 {
+		return unnamedTablesError(forgotten)
+	}
+	return nil
+}
+
+func unnamedTablesError(tables []string) error {
+	return fmt.Errorf("the handler also writes to %q; for each table, add --table if the handler inserts its rows, "+
+		"--overwrites if it updates them, or --undo-sql if it increments them", union(tables))
+}
