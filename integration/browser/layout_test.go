@@ -44,6 +44,9 @@ func TestFirstScreenOfAPhoneShowsTheProblem(t *testing.T) {
 			site.Exec(t, `insert into idempotency_call (name, key, request, begun_at, holder, held_until)
 				values ('payment.capture', 'O-2', '{}', now() - interval '1 hour', '', now())`)
 		},
+		"SERVICE replay label --put-back": func(site *operatortest.Site) {
+			site.Exec(t, `insert into idempotency_claim values ('(replaying) label', 'pause@0', now(), '')`)
+		},
 		"1 message from shipping": func(site *operatortest.Site) {
 			site.Exec(t, `insert into idempotency_produced_message values ('shipping', 'order/1', 1, 'label 1', '{}', '')`)
 		},

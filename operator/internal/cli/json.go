@@ -18,6 +18,7 @@ type statusJSON struct {
 	Failed             []report.Failure               `json:"Failed"`
 	Unpublished        []idempotency.UnpublishedEvent `json:"Unpublished"`
 	Subscribers        []report.Subscriber            `json:"Subscribers"`
+	Replays            []report.Replay                `json:"Replays,omitempty"`
 	Pauses             []report.PausedHandler         `json:"Pauses,omitempty"`
 	Dropped            []report.Failure               `json:"Dropped,omitempty"`
 	Parking            []parking.Stats                `json:"Parking,omitempty"`
@@ -47,6 +48,7 @@ func newStatusJSON(s *report.Status, database string, callRecords int64) statusJ
 		Failed:             emptyIfNil(s.Failed),
 		Unpublished:        emptyIfNil(s.Unpublished),
 		Subscribers:        emptyIfNil(s.Subscribers),
+		Replays:            s.Replays,
 		Pauses:             s.Pauses,
 		Dropped:            s.Dropped,
 		Parking:            s.ParkingStats,

@@ -29,6 +29,7 @@ const (
 // everything that needs attention, while a lookup lists only what is related to its subject.
 type Lists struct {
 	// These lists are the same on every page.
+	Replays      []Replay
 	Pauses       []PausedHandler
 	Outboxes     []Outbox
 	Floods       []Flood

@@ -79,6 +79,7 @@ func (f Finder) LookupParked(ctx context.Context, numberText string, fallbackEve
 		exactMatch: exact,
 		Lists: Lists{
 			page:         FirstPageNumber,
+			Replays:      exact.replays,
 			Pauses:       exact.pauses,
 			ParkingStats: exact.parkingStats,
 			Missing:      f.missing,
@@ -147,10 +148,11 @@ func (f Finder) LookupHandler(ctx context.Context, subscriberID string) *Result 
 	}
 
 	pauses := f.readPauses(ctx, subscriberID)
+	replays := f.readReplays(ctx, pauses)
 	return &Result{
 		Text:         subscriberID,
 		IsHandler:    true,
-		Lists:        Lists{page: f.page, Pauses: pauses, changes: changes, Missing: f.missing},
+		Lists:        Lists{page: f.page, Replays: replays, Pauses: pauses, changes: changes, Missing: f.missing},
 		NotFoundText: NoChangesText,
 	}
 }

@@ -39,8 +39,9 @@ func (m exactMatch) exists() bool {
 // parkedMatch holds parked events with their details. It includes the state of their handlers,
 // which may explain why the events aren't being retried.
 type parkedMatch struct {
-	Parked []ParkedEvent
-	pauses []PausedHandler
+	Parked  []ParkedEvent
+	pauses  []PausedHandler
+	replays []Replay
 
 	// parkingStats has only the fields that [Lists.ParkingWarnings] needs.
 	parkingStats []parking.Stats
@@ -88,7 +89,7 @@ func (f Finder) readParkedMatch(ctx context.Context, query parking.Query) parked
 			return table.Totals(ctx)
 		})
 
-	match := parkedMatch{Parked: events, pauses: pauses}
+	match := parkedMatch{Parked: events, pauses: pauses, replays: f.readReplays(ctx, pauses)}
 	for _, t := range allTotals {
 		if slices.Contains(names, t.Name) {
 			stats := parking.Stats{Name: t.Name, Events: t.Events, IsServed: t.IsServed, IsFull: t.IsFull}

@@ -63,6 +63,7 @@ func (f Finder) Search(ctx context.Context, input string) *Result {
 		Matches:      matches,
 		NotFoundText: noSearchResultText + maybeDelayedHint(problems.outboxes),
 		Lists: Lists{
+			Replays:        exact.replays,
 			Pauses:         exact.pauses,
 			ParkingStats:   exact.parkingStats,
 			Missing:        f.missing,

@@ -69,6 +69,7 @@ func ReadStatus(ctx context.Context, store backend.Reader, page int) *Status {
 	handlers := r.readHandlers(ctx)
 
 	s := &Status{
+		Replays:            handlers.replays,
 		Pauses:             handlers.pauses,
 		Outboxes:           problems.outboxes,
 		ParkingStats:       summary.stats,

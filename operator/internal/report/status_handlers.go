@@ -44,6 +44,7 @@ type Subscriber struct {
 type handlerActivity struct {
 	subscribers []Subscriber
 	pauses      []PausedHandler
+	replays     []Replay
 	flowError   string
 
 	// isComplete is false if the statistics of any shard are missing.
@@ -57,7 +58,12 @@ func (r *sectionReader) readHandlers(ctx context.Context) handlerActivity {
 	if statsErr != nil {
 		r.reportMissing("subscribers", statsErr)
 	}
-	handlers := handlerActivity{subscribers: subscribersIn(stats), pauses: pausesIn(stats), isComplete: statsErr == nil}
+	handlers := handlerActivity{
+		subscribers: subscribersIn(stats),
+		pauses:      pausesIn(stats),
+		replays:     replaysIn(stats),
+		isComplete:  statsErr == nil,
+	}
 
 	flowErr := backend.WithTimeout(ctx, SectionTimeout, func(ctx context.Context) error {
 		// A shard that is down may have the newest events, so handlers would wrongly look quiet.
@@ -74,7 +80,7 @@ func (r *sectionReader) readHandlers(ctx context.Context) handlerActivity {
 	return handlers
 }
 
-// subscribersIn leaves out the reserved subscriber IDs under which pauses are stored.
+// subscribersIn leaves out the reserved subscriber IDs under which pauses and replays are stored.
 func subscribersIn(stats []idempotency.SubscriberStats) []Subscriber {
 	var subscribers []Subscriber
 	for _, stat := range stats {

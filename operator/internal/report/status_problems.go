@@ -20,6 +20,7 @@ const (
 	problemUnserved      problemKind = "parked-unserved"
 	problemParkingFull   problemKind = "parking-full"
 	problemPause         problemKind = "pause"
+	problemReplay        problemKind = "replay"
 	problemQuiet         problemKind = "quiet"
 )
 
@@ -87,8 +88,12 @@ func (s *Status) Problems() problemList {
 
 	s.addParkingProblems(&list)
 
+	for _, replay := range s.Replays {
+		list.add(problemReplay, replay.SubscriberID, 1)
+	}
 	for _, paused := range s.Pauses {
-		if paused.IsBeingIgnored() || paused.isLong() {
+		// Nobody can do anything about a pause until the replay has ended.
+		if len(s.Replays) == 0 && (paused.IsBeingIgnored() || paused.isLong()) {
 			list.add(problemPause, paused.SubscriberID, 1)
 		}
 	}
