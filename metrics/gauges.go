@@ -52,6 +52,10 @@ var (
 		"Unix time when the handler was paused. Absent if the handler isn't paused.",
 		"subscriber")
 
+	replayStartedDesc = newDesc("unfinished_replay_timestamp_seconds",
+		"Unix time when the handler's replay started. Absent unless a replay is running or was interrupted.",
+		"subscriber")
+
 	uncertainCallsDesc = newDesc("uncertain_calls",
 		"Number of external calls that have no recorded response and may or may not have been executed. "+
 			"Capped at 1,000.")
@@ -142,6 +146,7 @@ var gaugeDescs = []*prometheus.Desc{
 	oldestClaimDesc,
 	oldestUnpublishedDesc,
 	pausedAtDesc,
+	replayStartedDesc,
 	uncertainCallsDesc,
 	callRecordsDesc,
 

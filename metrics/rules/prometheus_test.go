@@ -82,6 +82,9 @@ func TestPrometheus(t *testing.T) {
 		p.await(t, query)
 	}
 
+	s.exec(t, `insert into idempotency_claim values ('(replaying) views', 'pause@0', now() - interval '1 hour', '')`)
+	p.await(t, `ALERTS{alertname="IdempotencyReplayUnfinished", alertstate="firing", subscriber="views"}`)
+
 	s.parkEvents(t)
 	for _, query := range []string{
 		`idempotency_attempts_total{subscriber="billing", outcome="parked"} == 3`,
