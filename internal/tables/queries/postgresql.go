@@ -129,8 +129,27 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 
 		replays: fill(`select subscriber_id, position, to_json(changed_at) ` + fromReplays),
 
+		hasReplayTables: fill(`select count(to_regclass('{schema}idempotency_replay'))`),
+
+		expiredReplays: fill(`select id::text from {schema}idempotency_replay
+			where subscriber_id = $1 and ended_at < now() - make_interval(secs => $2)`),
+
+		purgeReplayCopies: fill(pgPurgeReplayRows("idempotency_replay_copy", "id", `coalesce($2::text::bigint, -1)`)),
+		purgeReplayEvents: fill(pgPurgeReplayRows("idempotency_replay_event", "event_id", `coalesce($2::text, '')`)),
+		deleteReplay:      fill(`delete from {schema}idempotency_replay where id = $1`),
+
 		name: `select current_database()::text`,
 
 		lastProcessed: fill(`select to_json(claimed_at) from {schema}idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
 	}
+}
+
+// pgPurgeReplayRows returns a statement that deletes the next batch from a table whose primary key is
+// replay_id and key.
+func pgPurgeReplayRows(table, key, previous string) string {
+	fromRest := `from {schema}` + table + ` where replay_id = $1 and ` + key + ` > ` + previous
+
+	return `with batch (last) as (select max(` + key + `) from (select ` + key + ` ` + fromRest + ` order by 1 limit {batchSize}) few),
+			deleted as (delete ` + fromRest + ` and ` + key + ` <= (select last from batch))
+			select last::text from batch`
 }

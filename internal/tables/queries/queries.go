@@ -11,7 +11,8 @@
 //   - LookupAll reads one claim for each event, on each shard.
 //   - Find reads a few rows for each subscriber.
 //   - OpenCalls reads the open calls. On MySQL, it reads all calls until Migrate adds their index.
-//   - Purge reads the expired claims and audit entries, and the subscriber's failures.
+//   - Purge reads the expired claims, audit entries and copies of replays, the subscriber's
+//     failures, and one row for each replay.
 //   - CountSince and ForgetSince read the claims made since the given time.
 //   - SaveFailure and Failed read the failures, which are limited to 1,000 per subscriber.
 //   - Unpublished reads all unpublished messages.

@@ -97,6 +97,23 @@ type Statements struct {
 	// replays returns the rows of [Queries.ListReplays].
 	replays string
 
+	// hasReplayTables returns 1 if package replay has created its tables, and 0 otherwise. Only
+	// PostgreSQL has this statement and the next four.
+	hasReplayTables string
+
+	// expiredReplays lists the IDs of a subscriber's replays that have ended. It takes the subscriber
+	// ID and the minimum number of seconds since their end.
+	expiredReplays string
+
+	// purgeReplayCopies and purgeReplayEvents delete [batchSize] rows of a replay. They take its ID
+	// and the key at which the previous batch ended, or NULL. They return the batch's last key, or
+	// NULL if no rows were left.
+	purgeReplayCopies string
+	purgeReplayEvents string
+
+	// deleteReplay takes a replay's ID.
+	deleteReplay string
+
 	// name returns the database's name. It's empty on MySQL, where the schema is the database.
 	name string
 }
