@@ -17,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -72,6 +73,36 @@ func erasure(t *testing.T, d dbtest.Driver) {
 	dbtest.ExecuteAll(t, s.Pool, ids...)
 	requireOneRow("call", "change where action = 'skip'")
 	require.Contains(t, s.run("event", "kari"), "No matches were found")
+
+	if d.Is("PostgreSQL") {
+		replayErasure(t, s)
+	}
+}
+
+// replayErasure executes the manual's statements for the tables of a replay.
+func replayErasure(t *testing.T, s *service) {
+	t.Helper()
+	dbtest.ExecuteAll(t, s.Pool, tablestest.ReplayTables, `
+		insert into idempotency_replay (id, subscriber_id, ended_at, plan) values
+			(3, 'label', now(), '{"undo": "kari@example.com"}'), (4, 'label', null, '{"undo": "ola@example.com"}');
+		insert into idempotency_replay_event (replay_id, event_id) values (3, 'signed-up/kari@example.com'), (3, 'signed-up/ola@example.com');
+		insert into idempotency_replay_copy (replay_id, id, old_row, new_row, changes) values
+			(3, 1, '(kari@example.com)', null, null), (3, 2, null, '(kari@example.com)', null),
+			(3, 3, '()', null, '["kari@example.com"]'), (3, 4, '(ola@example.com)', null, null)`)
+	count := func(table string) int { return dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_"+table) }
+
+	dbtest.ExecuteAll(t, s.Pool, manualtest.Block(t, "sql", "idempotency_replay_copy", "kari@example.com"))
+
+	for _, table := range []string{"replay", "replay_event", "replay_copy"} {
+		require.Zero(t, count(table+" r where r::text like '%kari%'"), table)
+		require.Equal(t, 1, count(table+" r where r::text like '%ola@%'"), table)
+	}
+
+	deletion := manualtest.Find(t, "`(delete from idempotency_replay where [^`]+)`")
+	dbtest.ExecuteAll(t, s.Pool, deletion, strings.Replace(deletion, "3", "4", 1))
+
+	require.Zero(t, count("replay_copy")+count("replay_event"))
+	require.Equal(t, 1, count("replay"), "the unfinished replay stays")
 }
 
 // erasingStatements reads the manual, and changes its statements as its text says.
