@@ -70,6 +70,21 @@ func parseCheckpoint(offset int64, metadata string) *checkpoint {
 	return c
 }
 
+// reconcile returns what a saved checkpoint means for the topic that has the name now. isRewound is
+// true if the checkpoint belongs to a deleted topic.
+func (c *checkpoint) reconcile(current topicIdentity) (_ *checkpoint, isRewound bool) {
+	switch {
+	case current.isUnknown() || current == c.topic:
+		return c, false
+	case current.clusterID != c.topic.clusterID:
+		// The commit names another cluster or none, as when another program made it or mirrored it.
+		// Keep only the offset.
+		return &checkpoint{topic: current, offset: c.offset}, false
+	default:
+		return &checkpoint{topic: current, offset: 0}, true
+	}
+}
+
 // metadata returns the text to commit along with the offset.
 func (c *checkpoint) metadata() string {
 	fields := []string{

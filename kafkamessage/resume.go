@@ -66,22 +66,14 @@ func (m *member) reconcileCheckpoint(
 	saved *checkpoint,
 	currentTopic topicIdentity,
 ) *checkpoint {
-	if currentTopic.isUnknown() || currentTopic == saved.topic {
-		return saved
+	reconciled, isRewound := saved.reconcile(currentTopic)
+	if isRewound {
+		m.sub.logger.Info("kafkamessage: the group's committed offset belongs to a deleted topic with the same name; "+
+			"reading the new topic from the beginning",
+			watermill.LogFields{"partition": partition})
+		m.sub.markOffset(session, partition, reconciled)
 	}
-
-	if currentTopic.clusterID != saved.topic.clusterID {
-		// The commit names another cluster or none, as when another program made it or mirrored it.
-		// Keep only the offset.
-		return &checkpoint{topic: currentTopic, offset: saved.offset}
-	}
-
-	m.sub.logger.Info("kafkamessage: the group's committed offset belongs to a deleted topic with the same name; "+
-		"reading the new topic from the beginning",
-		watermill.LogFields{"partition": partition})
-	rewound := &checkpoint{topic: currentTopic, offset: 0}
-	m.sub.markOffset(session, partition, rewound)
-	return rewound
+	return reconciled
 }
 
 // ensureValidOffset makes sure that the checkpoint matches the offset at which Sarama starts
