@@ -18,9 +18,9 @@ const (
 	// recordOverhead is roughly how much memory a record takes apart from its content.
 	recordOverhead = 256
 
-	// fetchesPerMemory is how much smaller a fetch is than its cursor's memory, which leaves room for
-	// decompression.
-	fetchesPerMemory = 4
+	// fetchesPerMemory is how much smaller a fetch is than its cursor's memory at first. Compressed
+	// records often take ten times their size.
+	fetchesPerMemory = 16
 )
 
 // cursor reads one partition for [History].
@@ -39,6 +39,9 @@ type cursor struct {
 	// records holds what has been fetched but not taken: up to memory bytes, or else one record.
 	records []*sarama.ConsumerMessage
 	memory  int32
+
+	// fetchSize shrinks while fetches bring more than fits, since the rest has to be fetched again.
+	fetchSize int32
 
 	// committed is the consumer group's position, or nil if it's unknown.
 	committed *checkpoint
@@ -64,6 +67,7 @@ func newCursor(client sarama.Client, topic string, partition int32, memory int32
 		next:      oldest,
 		end:       block.LastStableOffset,
 		memory:    memory,
+		fetchSize: min(client.Config().Consumer.Fetch.Default, memory/fetchesPerMemory),
 	}, nil
 }
 
@@ -112,9 +116,7 @@ func (c *cursor) fetchWithRetries(ctx context.Context) (*sarama.FetchResponseBlo
 
 // fetch returns the records from c.next on. The block has either a complete batch or none at all.
 func (c *cursor) fetch() (*sarama.FetchResponseBlock, error) {
-	size := min(c.client.Config().Consumer.Fetch.Default, c.memory/fetchesPerMemory)
-
-	for ; size < sarama.MaxResponseSize; size *= 2 {
+	for size := c.fetchSize; size < sarama.MaxResponseSize; size *= 2 {
 		block, err := fetchRawRecords(c.client, c.topic, c.partition, c.next, size)
 		switch {
 		case err != nil:
@@ -159,7 +161,7 @@ func (c *cursor) keep(block *sarama.FetchResponseBlock) {
 
 			size += recordSize(&record) + recordOverhead
 			if size > int(c.memory) && len(c.records) > 0 {
-				c.next = offset
+				c.next, c.fetchSize = offset, c.fetchSize/2+1
 				return
 			}
 			c.records = append(c.records, cloneRecord(&record))
