@@ -226,8 +226,7 @@ func (g *feedGuard) checkPredecessor(id string, readers map[string][]string, rec
 func (g *feedGuard) hasAllHandlersOf(prefix string, readers map[string][]string) bool {
 	for _, id := range slices.Concat(slices.Collect(maps.Values(readers))...) {
 		name, hasPrefix := strings.CutPrefix(id, prefix)
-		isPause := strings.HasPrefix(id, pause.Prefix) || strings.HasPrefix(id, pause.RunningPrefix)
-		if hasPrefix && !isPause && !g.isInUse(id) && !g.routerIDs[g.prefix+name] {
+		if hasPrefix && !pause.Owns(id) && !g.isInUse(id) && !g.routerIDs[g.prefix+name] {
 			return false
 		}
 	}

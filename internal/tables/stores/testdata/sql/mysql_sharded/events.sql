@@ -283,6 +283,21 @@ rollback and no chain no release;
 	from `shop`.idempotency_claim force index (primary)
 	where shard_key = {shardKey} and subscriber_id like $1 and event_id = $2 limit 1000000;
 
+-- pauses.Statements.insert
+insert into `shop`.idempotency_claim (shard_key, subscriber_id, event_id, topic, claimed_at)
+	values ({shardKey}, $1, $2, '', utc_timestamp(6));
+
+-- pauses.Statements.remove
+delete from `shop`.idempotency_claim where shard_key = {shardKey} and subscriber_id = $1 and event_id = $2;
+
+-- pauses.Statements.list
+select subscriber_id, concat(claimed_at) from `shop`.idempotency_claim force index (primary)
+	where shard_key = {shardKey} and subscriber_id >= $1 and event_id = $2 and subscriber_id < $3 limit 1000000;
+
+-- pauses.Statements.triggers
+select trigger_name, 1 from information_schema.triggers
+	where event_object_schema = convert($1 using utf8mb4) and event_object_table = 'idempotency_claim' limit 1000000;
+
 -- Insert
 start transaction read write;
 	savepoint idempotency_claim;

@@ -245,6 +245,20 @@ select file from pragma_database_list where name = 'main';
 select subscriber_id, event_id, topic, cast(fingerprint as blob), claimed_at
 	from main.idempotency_claim where subscriber_id glob '(paused) *';
 
+-- pauses.Statements.insert
+insert into main.idempotency_claim (subscriber_id, event_id, topic) values ($1, $2, '')
+	on conflict (subscriber_id, event_id) do nothing;
+
+-- pauses.Statements.remove
+delete from main.idempotency_claim where subscriber_id = $1 and event_id = $2;
+
+-- pauses.Statements.list
+select subscriber_id, claimed_at from main.idempotency_claim
+	where subscriber_id >= $1 and event_id = $2 and subscriber_id < $3;
+
+-- pauses.Statements.triggers
+select name, 1 from main.sqlite_master where type = 'trigger' and tbl_name = 'idempotency_claim';
+
 -- Insert
 pragma main.synchronous = full; pragma query_only = off; begin immediate; savepoint idempotency_claim;
 

@@ -287,6 +287,21 @@ rollback;
 	from `shop`.idempotency_claim force index (primary)
 	where subscriber_id like $1 and event_id = $2 limit 1000000;
 
+-- pauses.Statements.insert
+insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, claimed_at)
+	values ($1, $2, '', utc_timestamp(6));
+
+-- pauses.Statements.remove
+delete from `shop`.idempotency_claim where subscriber_id = $1 and event_id = $2;
+
+-- pauses.Statements.list
+select subscriber_id, concat(claimed_at) from `shop`.idempotency_claim force index (primary)
+	where subscriber_id >= $1 and event_id = $2 and subscriber_id < $3 limit 1000000;
+
+-- pauses.Statements.triggers
+select trigger_name, 1 from information_schema.triggers
+	where event_object_schema = convert($1 using utf8mb4) and event_object_table = 'idempotency_claim' limit 1000000;
+
 -- Insert
 set autocommit = 0, transaction_mode = 'single';
 start transaction read write;
