@@ -6,7 +6,9 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
+// These are the private context keys under which the router describes a handler.
 var (
+	subscriberNameKey = keyOf(message.SubscriberNameFromCtx)
 	handlerNameKey    = keyOf(message.HandlerNameFromCtx)
 	subscribeTopicKey = keyOf(message.SubscribeTopicFromCtx)
 )
@@ -23,12 +25,14 @@ func keyOf(accessor func(context.Context) string) any {
 	return recorder.key
 }
 
+// keyRecorder remembers the key that's looked up in it.
 type keyRecorder struct {
 	context.Context //nolint:containedctx // It's a context itself.
 
 	key any
 }
 
+// Value implements context.Context.
 func (r *keyRecorder) Value(key any) any {
 	r.key = key
 	return nil

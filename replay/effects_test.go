@@ -1,0 +1,155 @@
+package replay_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/components/delay"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/replay"
+)
+
+func TestReplayPublishesNothing(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.publisher = &s.published
+
+	var callbacks, emails atomic.Int64
+	newMessage := func(ctx context.Context) *message.Message {
+		return message.NewMessageWithContext(ctx, watermill.NewUUID(), nil)
+	}
+	s.addHandlers = func(router *message.Router, sub message.Subscriber) {
+		router.AddHandler("label", "orders", sub, "returned", &s.published, func(msg *message.Message) ([]*message.Message, error) {
+			ctx := msg.Context()
+			if !replay.IsRunning(ctx) {
+				emails.Add(1)
+			}
+
+			delayed := newMessage(ctx)
+			delay.Message(delayed, delay.For(time.Hour))
+			return []*message.Message{newMessage(ctx)}, errors.Join(
+				s.handle(msg),
+				s.publisher.Publish("stored", newMessage(ctx), delayed),
+				idempotency.AfterCommit(ctx, func(context.Context) error { callbacks.Add(1); return nil }))
+		}).AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+			return func(msg *message.Message) ([]*message.Message, error) {
+				messages, err := next(msg)
+				return append(messages, newMessage(t.Context())), err
+			}
+		})
+	}
+	s.incident()
+
+	out := s.succeeds(whole)
+
+	s.requireRight()
+	require.Equal(t, []int64{36, 12, 12}, []int64{s.published.Load(), callbacks.Load(), emails.Load()})
+	require.Equal(t, "12", s.value("select count(*) from idempotency_outbox_delayed"))
+	require.Equal(t, "0", s.value("select count(*) from idempotency_outbox"))
+	require.Contains(t, out, "stored weren't published again")
+	require.Contains(t, out, "AfterCommit callbacks didn't run")
+	require.Empty(t, s.log.With("level=ERROR"))
+
+	// An archive can't say whether the handler has ever received an event without a claim.
+	s.sql("delete from idempotency_claim where event_id = 'o-00'")
+	s.refuses("--rebuild --yes --discard-changes --table label --table item --table customer --table last_order", "may never have been sent")
+}
+
+func TestUnpublishedMessagesKeepTheirClaims(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+	s.sql(`insert into idempotency_produced_message values ('shipping.label', 'o-05', 1, '', '{}', '')`)
+
+	s.refuses(whole, "aren't published yet")
+}
+
+func TestReplayRepeatsNoCall(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+
+	var charges atomic.Int64
+	charge := idempotency.Call[int, int]{Name: "charge", Repeat: time.Hour, Do: func(_ context.Context, _ string, cents int) (int, error) {
+		charges.Add(1)
+		return cents, nil
+	}}
+	keyPrefix := ""
+	s.before = func(msg *message.Message) error {
+		cents := 1
+		if s.isBad {
+			cents = 100
+		}
+		_, err := charge.Once(msg.Context(), keyPrefix+msg.UUID, cents)
+		return err
+	}
+	s.incident()
+
+	keyPrefix = "order/"
+	s.stops(whole, `"charge/order/o-03" has no record`)
+	keyPrefix = ""
+	s.stops(whole, "--accept-changed-requests")
+
+	s.sql("update idempotency_call set answer = null where key = 'o-06'; delete from idempotency_call where key = 'o-10'")
+	s.stops("--accept-changed-requests", `"charge/o-06" has no response`)
+	s.sql("update idempotency_call set answer = '100' where key = 'o-06'")
+	s.stops("", "--allow-new-calls")
+	require.Equal(t, int64(12), charges.Load())
+
+	out := s.succeeds("--allow-new-calls")
+
+	s.requireRight()
+	require.Equal(t, int64(13), charges.Load())
+	require.Contains(t, out, "6 calls were made with another request")
+	require.Contains(t, out, "charge/o-03: sent 100, but should have sent 1")
+}
+
+func TestCorrectedEventNeedsItsPayload(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+	fixed := newOrder("o-12", order{Cents: 13})
+	s.receive(1)
+
+	// This is what a correction leaves behind: an audit record, and a claim for the original payload.
+	s.archive[12] = message.NewMessage("o-12", []byte("{broken"))
+	s.sql(`insert into idempotency_change values ('o-12', 'x', 'shipping.label', now(), 'kari', 'correct', '')`)
+	s.sql("update idempotency_claim set fingerprint = null where event_id = 'o-12'")
+
+	s.refuses(whole, "--payload ID=FILE")
+	s.succeeds(whole + " --payload o-12=" + s.file(string(fixed.Payload)))
+
+	s.deliver(s.archive[12])
+	s.archive[12] = fixed
+	s.requireRight()
+}
+
+func TestFinalFailuresStand(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.sql("create table rejection (event_id text)")
+	rejected := "o-04"
+	s.before = func(msg *message.Message) error {
+		if msg.UUID != rejected {
+			return nil
+		}
+		err := idempotency.OnFinalFailure(msg.Context(), func(ctx context.Context, _ error) error {
+			return s.exec(ctx, "insert into rejection values ($1)", msg.UUID)
+		})
+		return errors.Join(err, idempotency.Permanent(errors.New("rejected")))
+	}
+	s.incident()
+
+	rejected = "o-06"
+	out := s.succeeds(whole + " --table rejection")
+
+	require.Contains(t, out, "Leave out 1 final failures")
+	require.Contains(t, out, "1 events failed for good")
+	require.Equal(t, "(o-04) (o-06)", s.table("rejection"))
+	require.False(t, strings.Contains(s.table("label"), "o-04") || strings.Contains(s.table("label"), "o-06"))
+}

@@ -1,0 +1,243 @@
+package replay_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+)
+
+// arguments gives a statement the types of the handler's arguments, whether or not it uses them.
+const arguments = "with e (id, customer, cents) as (select $1::text, $2::int, $3::int) "
+
+func TestOtherCodesChangesAreListedBeforeTheyAreDiscarded(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+	s.sql("update item set sku = 'crate' where event_id in ('o-01', 'o-05')")
+	s.sql("delete from item where event_id = 'o-06'")
+
+	out := s.refuses(whole, "--discard-changes")
+	require.Contains(t, out, "1 of the rows in")
+	require.Contains(t, out, `"event_id":"o-05","sku":"crate"`)
+	require.Contains(t, out, "1 events have no row there")
+
+	_, err := s.run(t.Context(), strings.NewReader("yes\nyes\n"), "--since SINCE"+allTables)
+	require.NoError(t, err)
+	require.Equal(t, "o-01", s.value("select event_id from item where sku = 'crate'"))
+	require.Equal(t, "1", s.value("select count(*) from idempotency_replay_copy where old_row like '%crate%'"))
+}
+
+func TestChangeDuringTheQuestionIsntDiscarded(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+
+	answer := readerFunc(func(p []byte) (int, error) {
+		s.sql("update item set sku = 'crate' where event_id = 'o-05'")
+		return copy(p, "yes\n"), nil
+	})
+	_, err := s.run(t.Context(), answer, "--since SINCE"+allTables)
+
+	require.ErrorContains(t, err, "changed more rows")
+	require.Equal(t, "o-05", s.value("select event_id from item where sku = 'crate'"))
+	require.Empty(t, s.pauses())
+}
+
+func TestOverwritingOtherCodesChangeNeedsConsent(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+	s.sql("update last_order set note = 'call first'")
+
+	out := s.refuses(whole, "--discard-changes")
+	require.Contains(t, out, "changes cents from 12 to 4")
+
+	out, err := s.run(t.Context(), strings.NewReader("yes\nyes\n"), "--since SINCE"+allTables)
+	require.NoError(t, err)
+	require.Equal(t, 1, strings.Count(out, "Overwrite those columns"))
+	require.Equal(t, `(0,11,"call first") (1,12,"call first")`, s.table("last_order"))
+}
+
+func TestAnotherHandlersWorkIsNeverDiscarded(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+	s.sql(`insert into idempotency_claim (subscriber_id, event_id, topic) values ('shipping.cancel', 'c', 't');
+		update item set sku = 'canceled' where event_id = 'o-05'`)
+
+	s.refuses(whole+" --discard-changes", "another handler, shipping.cancel")
+}
+
+func TestRestoredDatabaseDoesntHideChanges(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+	s.sql(`create table unrelated as select 1; update item set sku = sku; update label set cents = cents; update idempotency_claim set topic = topic;
+		insert into idempotency_claim (subscriber_id, event_id, topic) values ('shipping.cancel', 'c', 't')`)
+
+	require.Contains(t, s.refuses(whole, "--discard-changes"), "9 of the rows in")
+	s.succeeds(whole + " --discard-changes")
+	s.requireRight()
+}
+
+func TestReferencesToTheRowsAreRefused(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+
+	for action, want := range map[string]string{
+		"on delete cascade":             "would change 1 other rows",
+		"on delete set null":            "would change 1 other rows",
+		"":                              "other rows refer to",
+		"deferrable initially deferred": "other rows refer to",
+	} {
+		s.sql("drop table if exists complaint; create table complaint (label_id bigint references label " + action + ")")
+		s.sql("insert into complaint select max(id) from label")
+
+		s.refuses(whole, want)
+		require.Equal(t, "(12)", s.table("complaint"))
+	}
+}
+
+func TestWritesThatWouldCountTwiceAreRefused(t *testing.T) {
+	t.Parallel()
+
+	tests := map[string]struct{ statement, flags, want string }{
+		"counter": {createLabel, "--table label --table item --overwrites last_order --overwrites customer", "customer.cents again"},
+		"log":     {arguments + "insert into log (event_id) select id from e", "--overwrites log", "log again"},
+		"older row": {
+			arguments + `, bump as (update log set n = n + 1 where event_id = 'o-00') insert into log select id, 0 from e`,
+			"--table log", "log.n again",
+		},
+		"other IDs": {arguments + "insert into log (event_id) select 'x' || id from e", "--table log", "none of its rows"},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newShop(t)
+			s.sql("create table log (event_id text, n int)")
+			s.statement = test.statement
+			log := s.incident().table("log")
+
+			s.refuses("--since SINCE --yes --discard-changes "+test.flags, test.want)
+			require.Equal(t, log, s.table("log"))
+		})
+	}
+}
+
+func TestLastWritersEventIDIsRefused(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.sql("create table total (customer int primary key, event_id text, cents int)")
+	s.statement = arguments + `insert into total select customer, id, cents from e
+		on conflict (customer) do update set event_id = excluded.event_id, cents = total.cents + excluded.cents`
+	before := s.incident().table("total")
+
+	s.stops("--since SINCE --yes --table total", "changes the event_id")
+	s.succeeds("--put-back")
+	require.Equal(t, before, s.table("total"))
+}
+
+func TestTableThatALaterEventWritesCanBeAdded(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+	s.sql("create table log (at timestamptz)")
+	s.before = func(msg *message.Message) error {
+		if msg.UUID != "o-07" {
+			return nil
+		}
+		return s.exec(msg.Context(), "insert into log values (now())")
+	}
+
+	s.stops(whole, ".log")
+	s.stops("--overwrites log", "--adds-to")
+	s.succeeds("--adds-to log")
+
+	s.requireRight()
+	require.Equal(t, "1", s.value("select count(*) from log"))
+}
+
+func TestUnusualTables(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.sql(`create table "Odd {p} 'name'" (event_id varchar(8), subscriber_id text, customer int, cents int, doubled int generated always as (cents * 2) stored,
+			data json, ratio float8, at timestamptz default now(), tags text[] default '[0:1]={a,NULL}') partition by list (customer);
+		create table even (tags text[], at timestamptz, ratio float8, data json, doubled int generated always as (cents * 2) stored,
+			cents int, customer int, subscriber_id text, event_id varchar(8));
+		alter table "Odd {p} 'name'" attach partition even for values in (0);
+		create table odd partition of "Odd {p} 'name'" default;
+		create view unusual as select * from "Odd {p} 'name'"`)
+	s.statement = arguments + `insert into unusual (event_id, subscriber_id, customer, cents, data, ratio)
+		select id, 'shipping.label', customer, cents, 'null', 0.1 / 3 from e, generate_series(1, 2)`
+	s.incident()
+	s.sql(`insert into unusual (event_id, subscriber_id, customer, cents) values ('o-05', 'shipping.other', 0, 1000)`)
+	before := s.table("unusual")
+	const line = `--since SINCE --yes --table U&"Odd\0020{p}\0020'name'"`
+
+	s.stopAt("o-07", line)
+	s.succeeds("--put-back")
+	require.Equal(t, before, s.table("unusual"))
+
+	s.succeeds(line)
+	require.Equal(t, "(25,1156)", s.table("(select count(*), sum(cents) from unusual)"))
+}
+
+func TestPutBackRestoresRowsAndClaimsExactly(t *testing.T) {
+	t.Parallel()
+
+	for name, line := range map[string]string{
+		"since":   whole,
+		"rebuild": "--rebuild --yes --table label --table item --table customer --table last_order",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newShop(t).incident()
+			rows, claims := s.exactRows(), s.claims()
+
+			s.stopAt("o-07", line)
+			s.succeeds(line + " --put-back")
+
+			require.Equal(t, rows, s.exactRows())
+			require.Equal(t, claims, s.claims())
+
+			s.succeeds(line)
+			s.requireRight()
+		})
+	}
+}
+
+func TestPutBackKeepsOtherCodesChanges(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+	s.stopAt("o-07", whole)
+	s.sql("update last_order set note = 'call first' where customer = 0")
+
+	s.refuses("--put-back", "other code has changed rows")
+}
+
+func TestUndoSQLRemovesRowsWithoutEventIDs(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+
+	undo := "\ufeff-- It's \\ saved on Windows. {schema}\r\n" + resetCustomers + `;
+		delete from item where label_id in (select id from label join removed_claim using (event_id));`
+	s.succeeds("--since SINCE --yes --table label --overwrites last_order --undo-sql " + s.file(undo))
+	s.requireRight()
+}
+
+func TestRebuild(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+	const line = "--rebuild --yes --table label --table item --table customer --table last_order"
+	want := s.archive
+
+	s.sql(`delete from idempotency_claim where event_id < 'o-02';
+		insert into idempotency_failure (subscriber_id, event_id, topic, outcome, error) values ('shipping.label', 'dead', 'orders', 'failed', '')`)
+	s.cli("skip " + handler + " skipped")
+	s.archive = append([]*message.Message{newOrder("dead", order{}), newOrder("skipped", order{}), newOrder("", order{})}, want...)
+
+	s.stopAt("o-07", line)
+	s.refuses("--put-back", "can only be finished")
+	s.succeeds(line)
+
+	out := s.succeeds(line)
+	require.Contains(t, out, "Leave out 1 records")
+	s.archive = want
+	s.requireRight()
+}
