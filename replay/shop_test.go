@@ -112,7 +112,7 @@ func (s *shop) useSQLStore() {
 	db := sql.OpenDB(stdlib.GetConnector(*s.pool.Config().ConnConfig))
 	s.t.Cleanup(func() { _ = db.Close() })
 
-	store, err := sqlstore.Open(s.t.Context(), db, sqlstore.PostgreSQL)
+	store, err := sqlstore.Open(s.t.Context(), db, sqlstore.PostgreSQL())
 	require.NoError(s.t, err)
 	s.store = store
 	s.exec = func(ctx context.Context, query string, args ...any) error {
@@ -291,7 +291,7 @@ func (s *shop) stopAt(eventID, line string) {
 func (s *shop) cli(line string) {
 	s.t.Helper()
 
-	store, ok := s.store.(idempotency.Operator)
+	store, ok := s.store.(operator.Store)
 	require.True(s.t, ok)
 	require.NoError(s.t, operator.Run(s.t.Context(), store, strings.Fields(line+" --yes"), nil, io.Discard))
 }
