@@ -211,7 +211,8 @@ func (c *command) findDifference(ctx context.Context, tx txn, part copiedPart, p
 		create temporary table {p}old on commit drop as select (r).*
 			from (select image::{part} as r from {p}net, generate_series(1, -n) offset 0) parsed;
 		create temporary table {p}new on commit drop as select place, image from (
-			select t.ctid as place, image, n, row_number() over (partition by image) as nth from only {part} t join {p}net on image = (t.*)::text
+			select t.ctid as place, net.*, row_number() over (partition by net.image) as nth
+			from only {part} t join {p}net net on net.image = (t.*)::text
 		) numbered where nth <= n;
 		analyze {p}old, {p}new`, c.record.ID)))
 	if err != nil {

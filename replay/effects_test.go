@@ -14,13 +14,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/replay"
 )
 
 func TestReplayPublishesNothing(t *testing.T) {
 	t.Parallel()
 	s := newShop(t)
-	s.publisher = &s.published
+	s.publisher, s.awaited = &s.published, "select count(*) from idempotency_outbox"
 
 	var callbacks, emails atomic.Int64
 	newMessage := func(ctx context.Context) *message.Message {
@@ -54,8 +55,7 @@ func TestReplayPublishesNothing(t *testing.T) {
 	require.Equal(t, []int64{36, 12, 12}, []int64{s.published.Load(), callbacks.Load(), emails.Load()})
 	require.Equal(t, "12", s.value("select count(*) from idempotency_outbox_delayed"))
 	require.Equal(t, "0", s.value("select count(*) from idempotency_outbox"))
-	require.Contains(t, out, "stored weren't published again")
-	require.Contains(t, out, "AfterCommit callbacks didn't run")
+	require.Contains(t, out, "messages weren't published again")
 	require.Empty(t, s.log.With("level=ERROR"))
 
 	// An archive can't say whether the handler has ever received an event without a claim.
@@ -113,13 +113,17 @@ func TestReplayRepeatsNoCall(t *testing.T) {
 func TestCorrectedEventNeedsItsPayload(t *testing.T) {
 	t.Parallel()
 	s := newShop(t).incident()
+	s.addHandlers = func(router *message.Router, sub message.Subscriber) {
+		router.AddConsumerHandler("label", "orders", parking.Wrap(sub, parking.WithoutOrder()), s.handle)
+	}
 	fixed := newOrder("o-12", order{Cents: 13})
-	s.receive(1)
+	s.archive = append(s.archive, message.NewMessage("o-12", []byte("{broken")))
+	s.deliver(s.archive[12])
 
-	// This is what a correction leaves behind: an audit record, and a claim for the original payload.
-	s.archive[12] = message.NewMessage("o-12", []byte("{broken"))
-	s.sql(`insert into idempotency_change values ('o-12', 'x', 'shipping.label', now(), 'kari', 'correct', '')`)
-	s.sql("update idempotency_claim set fingerprint = null where event_id = 'o-12'")
+	s.cli("correct " + handler + " o-12 " + s.file(string(fixed.Payload)))
+	s.cli("retry " + handler + " o-12")
+	s.awaited = "select count(*) from idempotency_parked"
+	s.deliver()
 
 	s.refuses(whole, "--payload ID=FILE")
 	s.succeeds(whole + " --payload o-12=" + s.file(string(fixed.Payload)))

@@ -5,10 +5,11 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"sync"
+	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/rerun"
@@ -21,14 +22,6 @@ const callSource = "idempotency_call"
 // errUnsafeStart marks a refusal at the first event. No progress is lost by putting the replay back, and
 // the user can then change any flag.
 var errUnsafeStart = errors.New("the first event showed that the replay isn't safe")
-
-// omissions is what the handler did that the replay has left out, or handled as a failure.
-type omissions struct {
-	mu            sync.Mutex // guards the fields below
-	topics        []string
-	hasCallbacks  bool
-	finalFailures int
-}
 
 // runEvents runs the events in the order in which the search found them.
 func (c *command) runEvents(ctx context.Context, events *eventList) error {
@@ -93,6 +86,8 @@ func (c *command) runEvent(ctx context.Context, g *guard, e *listedEvent, msg *m
 		case <-attempt.Nacked():
 		}
 
+		c.hasDroppedMessages = c.hasDroppedMessages || d.hasMessages.Load()
+
 		var overwrite *overwriteError
 		switch {
 		case errors.Is(d.refusal, errProbed):
@@ -124,10 +119,8 @@ type delivery struct {
 	// refusal is set once the replay has stopped the delivery. The handler can't swallow it.
 	refusal error
 
-	// hasMessages is guarded by the mutex of omissions.
-	hasMessages bool
-
-	err error
+	hasMessages atomic.Bool
+	err         error
 }
 
 // Handle implements [rerun.Event].
@@ -156,19 +149,12 @@ func (d *delivery) Handle(ctx context.Context, raw any, handle func() error) err
 		return err
 	}
 
-	if d.isNewMessageLost() {
+	if d.hasMessages.Load() && !d.event.hadClaim && d.record.MayHaveNewEvents {
 		d.guard.isUnsafe = true
 		return d.refuse(errors.New("the event has no claim and publishes a message, which may never have been sent; " +
 			"rebuild with a handler that publishes nothing"))
 	}
 	return d.check(ctx, tx, lastCopy, handle)
-}
-
-func (d *delivery) isNewMessageLost() bool {
-	d.omitted.mu.Lock()
-	defer d.omitted.mu.Unlock()
-
-	return d.hasMessages && !d.event.hadClaim && d.record.MayHaveNewEvents
 }
 
 func (d *delivery) refuse(err error) error {
@@ -219,36 +205,19 @@ func (d *delivery) Respond(
 	})
 }
 
-// Drop implements [rerun.Event].
-func (d *delivery) Drop(topic string) {
-	d.omitted.mu.Lock()
-	defer d.omitted.mu.Unlock()
-
-	d.hasMessages = true
-	if topic != "" && len(d.omitted.topics) < maxListed {
-		d.omitted.topics = union(d.omitted.topics, []string{topic})
-	}
-}
-
-// SkipCallbacks implements [rerun.Event].
-func (d *delivery) SkipCallbacks() {
-	d.omitted.mu.Lock()
-	defer d.omitted.mu.Unlock()
-
-	d.omitted.hasCallbacks = true
+// DropMessages implements [rerun.Event].
+func (d *delivery) DropMessages() {
+	d.hasMessages.Store(true)
 }
 
 // End implements [rerun.Event].
 func (d *delivery) End(eventID string, outcome event.Outcome, err error) {
-	d.omitted.mu.Lock()
-	defer d.omitted.mu.Unlock()
-
 	switch {
 	case err != nil:
-		d.err = fmt.Errorf("%w; fix the handler, or leave out the event with \"%s\"", err, skipCommand(d.subscriberID, d.event.id))
+		d.err = fmt.Errorf("%w; fix the handler, or leave out the event with \"%s\"", err, cmdline.Format("skip", d.subscriberID, d.event.id))
 	case eventID != d.event.id:
 	case outcome == event.Failed:
-		d.omitted.finalFailures++
+		d.finalFailures++
 		d.err = nil
 	case outcome == event.Processed || outcome == event.Duplicate:
 		d.err = nil

@@ -15,8 +15,8 @@ const (
 	// maxListed is how many rows or calls the command prints.
 	maxListed = 20
 
-	// maxScannedBytes bounds the search for tables that the flags leave out. A write to any other
-	// table still stops the replay before it commits.
+	// maxScannedBytes bounds the search for tables that the flags leave out, which covers the search
+	// path and the named tables' schemas. A write to any other table still stops the replay.
 	maxScannedBytes = 1 << 30
 
 	inPlaceAdvice = "have the handler update its existing rows (ON CONFLICT DO UPDATE), and use --overwrites instead of --table"
@@ -66,7 +66,8 @@ func (c *command) inspectTable(ctx context.Context, tx txn, t *tablePreview, eve
 	changed := rows + ` and not exists (select from (` + ownWriters + `) own where own.writer = t.xmin)`
 	if events.unclaimed > 0 {
 		// Without their claims, the rows of older events can't be told from other code's.
-		changed += ` and age(t.xmin) <= (select coalesce(max(age(writer)), 2147483647) from (` + ownWriters + `) own)`
+		changed += fmt.Sprintf(` and age(t.xmin) <= (select coalesce(max(age(writer)), 2147483647)
+			from {schema}idempotency_replay_event where replay_id = %d)`, c.record.ID)
 	}
 
 	args := []any{c.subscriberID}
@@ -110,8 +111,9 @@ func (c *command) checkForgottenTables(ctx context.Context, tx txn, p *preview) 
 	candidates, err := list[struct{ Name, Part string }](ctx, tx, `select name, part from (
 			select `+rootName+` as name, c.oid::regclass::text as part, sum(pg_relation_size(c.oid)) over (order by pg_relation_size(c.oid), c.oid) as bytes
 			from pg_class c where c.relkind = 'r' and c.relname !~ '^idempotency_' and `+isUserTable+` and `+rootName+` <> all($1::text[])
-				and has_schema_privilege(c.relnamespace, 'usage') and has_table_privilege(c.oid, 'select') and not row_security_active(c.oid)
-		) sized where bytes <= $2`, covered, maxScannedBytes)
+				and (pg_table_is_visible(c.oid) or c.relnamespace in (select relnamespace from pg_class where oid = any($3::text[]::regclass[])))
+				and has_table_privilege(c.oid, 'select') and not row_security_active(c.oid)
+		) sized where bytes <= $2`, covered, maxScannedBytes, c.record.written())
 	if err != nil {
 		return err
 	}

@@ -37,6 +37,9 @@ func newProgress(out io.Writer, label string, total int) *progress {
 		p.isTerminal = err == nil && info.Mode()&os.ModeCharDevice != 0
 	}
 
+	if !p.isTerminal {
+		p.drawnAt = p.beganAt
+	}
 	p.set(0)
 	return p
 }

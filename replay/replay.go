@@ -81,7 +81,10 @@ type command struct {
 	record  record
 	session rerun.Session
 	handler *rerun.Handler
-	omitted omissions
+
+	// These describe the events that this command has run.
+	hasDroppedMessages bool
+	finalFailures      int
 
 	// isContinuing is set if an earlier command did the undo.
 	isContinuing bool

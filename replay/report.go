@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-
-	"github.com/watermill-idempotency/idempotency/internal/cmdline"
 )
 
 func (c *command) printPlan(events *eventList, p *preview, others []string) {
@@ -116,7 +114,13 @@ func (c *command) printResult(ctx context.Context) error {
 	for _, r := range results {
 		c.printf("  %s: %d rows removed, %d inserted, %d updates\n", r.Source, r.Removed, r.Inserted, r.Updated)
 	}
-	c.printOmissions()
+	if c.hasDroppedMessages {
+		c.printf("The handler's messages weren't published again. If the first ones were wrong, " +
+			"see docs/guides/recover.md#correct-other-services.\n")
+	}
+	if c.finalFailures > 0 {
+		c.printf("%d events failed for good, and ran their OnFinalFailure callbacks.\n", c.finalFailures)
+	}
 
 	if len(calls) > 0 {
 		c.printf("%d calls were made with another request. Settle the differences with the provider:\n", calls[0].Total)
@@ -132,24 +136,4 @@ func (c *command) printResult(ctx context.Context) error {
 			"run the same command again to put them in order", c.record.Overtaking)
 	}
 	return nil
-}
-
-func (c *command) printOmissions() {
-	c.omitted.mu.Lock()
-	defer c.omitted.mu.Unlock()
-
-	if len(c.omitted.topics) > 0 {
-		c.printf("The messages for %s weren't published again. If the first ones were wrong, "+
-			"see docs/guides/recover.md#correct-other-services.\n", strings.Join(c.omitted.topics, ", "))
-	}
-	if c.omitted.hasCallbacks {
-		c.printf("The AfterCommit callbacks didn't run, so clear any caches that they maintain.\n")
-	}
-	if c.omitted.finalFailures > 0 {
-		c.printf("%d events failed for good, and ran their OnFinalFailure callbacks.\n", c.omitted.finalFailures)
-	}
-}
-
-func skipCommand(subscriberID, eventID string) string {
-	return cmdline.Format("skip", subscriberID, eventID)
 }

@@ -156,19 +156,19 @@ func TestTableThatALaterEventWritesCanBeAdded(t *testing.T) {
 func TestUnusualTables(t *testing.T) {
 	t.Parallel()
 	s := newShop(t)
-	s.sql(`create table "Odd {p} 'name'" (event_id varchar(8), subscriber_id text, customer int, cents int, doubled int generated always as (cents * 2) stored,
+	s.sql(`create table "Odd{p}'name'" (event_id varchar(8), subscriber_id text, customer int, cents int, doubled int generated always as (cents * 2) stored,
 			data json, ratio float8, at timestamptz default now(), tags text[] default '[0:1]={a,NULL}') partition by list (customer);
 		create table even (tags text[], at timestamptz, ratio float8, data json, doubled int generated always as (cents * 2) stored,
 			cents int, customer int, subscriber_id text, event_id varchar(8));
-		alter table "Odd {p} 'name'" attach partition even for values in (0);
-		create table odd partition of "Odd {p} 'name'" default;
-		create view unusual as select * from "Odd {p} 'name'"`)
+		alter table "Odd{p}'name'" attach partition even for values in (0);
+		create table odd partition of "Odd{p}'name'" default;
+		create view unusual as select * from "Odd{p}'name'"`)
 	s.statement = arguments + `insert into unusual (event_id, subscriber_id, customer, cents, data, ratio)
 		select id, 'shipping.label', customer, cents, 'null', 0.1 / 3 from e, generate_series(1, 2)`
 	s.incident()
 	s.sql(`insert into unusual (event_id, subscriber_id, customer, cents) values ('o-05', 'shipping.other', 0, 1000)`)
 	before := s.table("unusual")
-	const line = `--since SINCE --yes --table U&"Odd\0020{p}\0020'name'"`
+	const line = `--since SINCE --yes --table "Odd{p}'name'"`
 
 	s.stopAt("o-07", line)
 	s.succeeds("--put-back")

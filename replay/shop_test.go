@@ -80,6 +80,9 @@ type shop struct {
 	before      func(msg *message.Message) error
 	addHandlers func(router *message.Router, sub message.Subscriber)
 
+	// awaited is a count that has to reach 0 before the service stops.
+	awaited string
+
 	options   []idempotency.Option
 	publisher message.Publisher
 	published counter
@@ -160,8 +163,8 @@ func (s *shop) deliver(messages ...*message.Message) {
 	for _, msg := range messages {
 		require.NoError(s.t, broker.Publish("orders", msg))
 	}
-	if s.publisher != nil {
-		await.Value(s.t, "0", func() string { return s.value("select count(*) from idempotency_outbox") })
+	if s.awaited != "" {
+		await.Value(s.t, "0", func() string { return s.value(s.awaited) })
 	}
 	require.NoError(s.t, router.Close())
 	require.NoError(s.t, await.Receive(s.t, stopped))

@@ -1,8 +1,6 @@
 package delivery
 
 import (
-	"github.com/ThreeDotsLabs/watermill/message"
-
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
@@ -10,6 +8,9 @@ import (
 
 // processReplayed reports the result to the replay, since outer middleware would dead-letter an error.
 func (d *delivery) processReplayed() {
+	// A batch handler gets its events one by one, which is no mistake here.
+	d.arrival.HasTriedBatch.Store(true)
+
 	_, err := d.process()
 
 	outcome := d.result.Outcome
@@ -36,7 +37,7 @@ func (d *delivery) handleReplayed(handlerCtx *handlerctx.Context) error {
 
 		messages, err := d.handle(handlerCtx)
 		if len(messages) > 0 {
-			d.replay.Drop(message.PublishTopicFromCtx(handlerCtx))
+			d.replay.DropMessages()
 		}
 		return err
 	})

@@ -52,11 +52,9 @@ func (c *Context) RunAfterCommit(
 	// No lock is needed, because nothing can be registered once the handler has returned.
 	callbacks := c.afterCommit
 	c.afterCommit = nil
-	if len(callbacks) == 0 {
-		return false
-	}
-	if replay := rerun.From(ctx); replay != nil {
-		replay.SkipCallbacks()
+
+	// A replayed event's callbacks ran when it was first processed.
+	if len(callbacks) == 0 || rerun.From(ctx) != nil {
 		return false
 	}
 

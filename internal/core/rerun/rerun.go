@@ -44,7 +44,7 @@ type Handler struct {
 	Deliver func(msg *message.Message)
 }
 
-// Event is the replay's side of one delivery. Drop and SkipCallbacks are safe for concurrent use.
+// Event is the replay's side of one delivery.
 type Event interface {
 	// Handle wraps each run of the handler. tx is the event's transaction, as handlers see it.
 	Handle(ctx context.Context, tx any, handle func() error) error
@@ -53,9 +53,9 @@ type Event interface {
 	// two requests.
 	Respond(ctx context.Context, name, key string, request []byte, isSame func(a, b []byte) bool) ([]byte, error)
 
-	// Drop and SkipCallbacks record that a message or AfterCommit callbacks have been left out.
-	Drop(topic string)
-	SkipCallbacks()
+	// DropMessages records that the handler has published or returned messages. It's safe for
+	// concurrent use.
+	DropMessages()
 
 	// End reports the delivery's result. Its outcome is Failed without an error if the
 	// OnFinalFailure callbacks have committed.
@@ -87,10 +87,10 @@ func From(ctx context.Context) Event {
 }
 
 // DropMessages reports whether messages come from a replayed event, and so must not be published.
-func DropMessages(topic string, messages []*message.Message) bool {
+func DropMessages(messages []*message.Message) bool {
 	for _, msg := range messages {
 		if e := From(msg.Context()); e != nil {
-			e.Drop(topic)
+			e.DropMessages()
 			return true
 		}
 	}
