@@ -19,7 +19,7 @@ import (
 )
 
 // publishTimeout is how long a replay waits for the messages that the last events have returned.
-const publishTimeout = 10 * time.Second
+const publishTimeout = 5 * time.Second
 
 const (
 	// isFinalFailure is true if the claim c is from an OnFinalFailure callback.

@@ -117,6 +117,7 @@ func (s *shop) useSQLStore() {
 
 	store, err := sqlstore.Open(s.t.Context(), db, sqlstore.PostgreSQL())
 	require.NoError(s.t, err)
+	s.t.Cleanup(func() { _ = store.DB().Close() })
 	s.store = store
 	s.exec = func(ctx context.Context, query string, args ...any) error {
 		_, err := store.DB().ExecContext(ctx, query, args...)
