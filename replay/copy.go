@@ -49,7 +49,8 @@ const (
 func (c *command) startCopying(ctx context.Context) error {
 	var copied []string
 	err := c.db.transact(ctx, func(tx txn) (err error) {
-		if _, err := tx.conn.ExecContext(ctx, tx.fill(createCopier)+literal(tx.fill(copierBody))); err != nil {
+		revoke := `; revoke execute on function {schema}idempotency_replay_copy_row from public`
+		if _, err := tx.conn.ExecContext(ctx, tx.fill(createCopier)+literal(tx.fill(copierBody))+tx.fill(revoke)); err != nil {
 			return err
 		}
 		copied, err = texts(ctx, tx, copiedTables)
@@ -167,10 +168,11 @@ func (c *command) restoreClaims(ctx context.Context, tx txn) error {
 	return nil
 }
 
-// copiedPart is a table or partition that has rows in the copy. The other fields list its quoted columns.
+// copiedPart is a table or partition that has rows in the copy. The lists have quoted names.
 type copiedPart struct {
 	Name                       string
 	Insertable, Updatable, Key []string
+	Triggers                   []string
 }
 
 // restoreRows reverses every change in the copy with one statement, since foreign keys are only checked
@@ -179,7 +181,9 @@ func (c *command) restoreRows(ctx context.Context, tx txn) error {
 	parts, err := list[copiedPart](ctx, tx, `select part as name,
 			array_agg(quote_ident(attname)) as insertable,
 			array_agg(quote_ident(attname)) filter (where attidentity <> 'a') as updatable,
-			array_agg(quote_ident(attname)) filter (where attnum = any(i.indkey)) as key
+			array_agg(quote_ident(attname)) filter (where attnum = any(i.indkey)) as key,
+			array(select quote_ident(tgname) from pg_trigger
+				where tgrelid = part::regclass and not tgisinternal and tgenabled = 'O' and tgname <> 'idempotency_replay') as triggers
 		from (select distinct part from {schema}idempotency_replay_copy where replay_id = $1 and source <> $2) copied
 		join pg_attribute on attrelid = part::regclass and attnum > 0 and not attisdropped and attgenerated = ''
 		left join pg_index i on i.indrelid = attrelid and i.indisprimary
@@ -188,15 +192,22 @@ func (c *command) restoreRows(ctx context.Context, tx txn) error {
 		return err
 	}
 
+	// What the user's triggers wrote is in the copy too, so they must not run again.
 	var steps []string
+	var disable, enable string
 	for i, part := range parts {
 		prefix := fmt.Sprintf("idempotency_part_%d_", i)
 		if err := c.findDifference(ctx, tx, part, prefix); err != nil {
 			return err
 		}
 		steps = append(steps, part.restoration(prefix))
+
+		for _, trigger := range part.Triggers {
+			disable += "alter table " + part.Name + " disable trigger " + trigger + "; "
+			enable += "alter table " + part.Name + " enable trigger " + trigger + "; "
+		}
 	}
-	return tx.exec(ctx, `with `+strings.Join(steps, ", ")+` select`)
+	return tx.exec(ctx, disable+`with `+strings.Join(steps, ", ")+` select; set constraints all immediate; `+enable)
 }
 
 // findDifference fills two temporary tables. "old" has the rows that have to come back, and "new" locates

@@ -162,10 +162,13 @@ func (d *delivery) check(ctx context.Context, tx txn, lastCopy int64, handle fun
 	return nil
 }
 
+// readWrites returns the tables that the event has written to, and its changes after the copy's row
+// lastCopy. The subqueries let PostgreSQL keep one plan, and the upper bound makes that use the index.
 func (d *delivery) readWrites(ctx context.Context, tx txn, lastCopy int64) (written []string, changes []change, err error) {
 	err = tx.scan(ctx, `select to_json(array(`+lockedTables+`)), (select coalesce(json_agg(c), '[]') from (
 			select id, source, (new_row is not null)::int - (old_row is not null)::int as rows, writer::text::bigint, changes
-			from {schema}idempotency_replay_copy where replay_id = $1 and id > $2 and source = any($3::text[]) order by id
+			from {schema}idempotency_replay_copy where replay_id = (select $1::bigint) and source = any((select $3::text[])::text[])
+				and id > (select $2::bigint) and id < (select 9223372036854775807) order by id
 		) c)`, tables.Portable([]any{d.record.ID, lastCopy, d.guard.checked}), jsonColumn{&written}, jsonColumn{&changes})
 	return written, changes, err
 }

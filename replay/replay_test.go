@@ -15,6 +15,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/components/cqrs"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -57,6 +58,19 @@ func TestReplayEndsLikeARunWithoutTheBug(t *testing.T) {
 				router.AddMiddleware(middleware.CorrelationID, middleware.Retry{MaxRetries: 1}.Middleware, middleware.Timeout(time.Minute))
 				router.AddConsumerHandler("label", "orders", sub, s.handle)
 			}
+		},
+		"simple protocol": func(s *shop) {
+			config := s.pool.Config()
+			s.pool.Close()
+			config.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
+			s.connect(config)
+		},
+		"two connections": func(s *shop) {
+			config := s.pool.Config()
+			s.pool.Close()
+			config.MaxConns = 2
+			config.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec
+			s.connect(config)
 		},
 		"repeatable read": func(s *shop) {
 			config := s.pool.Config()

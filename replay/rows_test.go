@@ -202,6 +202,24 @@ func TestPutBackRestoresRowsAndClaimsExactly(t *testing.T) {
 	}
 }
 
+func TestTablesThatTriggersMaintain(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.sql(`create table revenue as select 0 as cents;
+		create function add_up() returns trigger language plpgsql as $$ begin
+			update revenue set cents = cents + coalesce(new.cents, 0) - coalesce(old.cents, 0); return null; end $$;
+		create trigger add_up after insert or delete on label for each row execute function add_up()`)
+	wrong := s.incident().table("revenue")
+
+	s.refuses(whole, "revenue")
+	s.stopAt("o-07", whole+" --adds-to revenue")
+	s.succeeds("--put-back")
+	require.Equal(t, wrong, s.table("revenue"))
+
+	s.succeeds(whole + " --adds-to revenue")
+	require.Equal(t, "(78)", s.table("revenue"))
+}
+
 func TestPutBackKeepsOtherCodesChanges(t *testing.T) {
 	t.Parallel()
 	s := newShop(t).incident()
