@@ -33,7 +33,7 @@ func TestManyDuplicatesInARow(t *testing.T) {
 		}
 
 		require.Len(t, b.logs.All(), 2)
-		require.Len(t, b.logs.With("info: skipping many duplicates in a row", "Purge"), 2)
+		require.Len(t, b.logs.With("info: skipping many duplicates in a row", "rebuild.md"), 2)
 	})
 
 	inBubble(t, "AreNotThoseWithNewEventsInBetween", func(t *testing.T) {

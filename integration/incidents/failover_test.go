@@ -91,15 +91,6 @@ func serviceOutrunsAFailover(f *fleet) {
 		o.run("forget", labels, e.ID)
 	}
 
-	r := &recovery{fleet: f, since: asInGuides(o.lastCommit), rewindTo: o.rewindTo(), isAfterRestore: true}
-	r.replay()
-	o.awaitParked(numericZip.ID)
-	o.correct(numericZip)
-	o.awaitOnlyWaiting()
-	o.awaitPrinter()
-	o.requireNoneMissing()
-	o.discardWaiting()
-	r.requireComplete()
 }
 
 // failOver leaves the service running, with the promoted standby as its only database.

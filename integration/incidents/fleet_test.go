@@ -51,9 +51,6 @@ func newFleet(t *testing.T, command commandtest.Command, instances int) *fleet {
 		f.coming[i].IsRefund = i%9 == 8
 	}
 	f.exec(chainTables)
-	f.export("TABLES=label,refund",
-		"UNDO_SQL="+f.writeFile("subtract-labels.sql", fmt.Sprintf(countLabels, "-")),
-		"PUT_BACK_SQL="+f.writeFile("add-labels.sql", fmt.Sprintf(countLabels, "+")))
 	return f
 }
 

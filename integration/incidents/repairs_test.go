@@ -5,14 +5,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 )
 
 // TestRepairs checks that each repair ends with the rows and payments of a run without its incident.
@@ -20,7 +16,6 @@ import (
 //nolint:paralleltest // Beside TestIncidents, it would need more connections than the server has.
 func TestRepairs(t *testing.T) {
 	compareWithControl(t, 3, map[string]func(*fleet){
-		"WrongRowsAreCommitted":     wrongRowsAreCommitted,
 		"ChainIsRestored":           chainIsRestored,
 		"OldPrimaryIsReadable":      oldPrimaryIsReadable,
 		"OldPrimaryIsGone":          oldPrimaryIsGone,
@@ -71,64 +66,6 @@ func nothingHappens(f *fleet) []string {
 	require.NotZero(f.t, f.count("payment where event_id like 'postage-%'"))
 	require.Equal(f.t, f.count("payment"), 2*f.count("payment where event_id like 'postage-%'"))
 	return rows
-}
-
-func wrongRowsAreCommitted(f *fleet) {
-	f.deploy(good)
-	f.goOn(20)
-	// This event is parked before the deployment and corrected after it, so the rewind must go further back than the claims.
-	rewindTo := f.now()
-	f.send(numericZip, newEvent(201, "packed"))
-	f.goOn(20)
-	f.awaitNoLag("-orders")
-	since := f.now()
-
-	f.deploy(overpriced)
-	worthless := flood(1)[0]
-	f.send(paidCulprit, newEvent(104, "packed"), worthless)
-	f.goOn(60)
-	f.awaitNoLag("-orders")
-	f.correct(numericZip)
-	f.run("discard-parked", labels, worthless.ID)
-	// The downstream handler refuses one of the wrong messages, and prints the others.
-	refused := labelCreatedID(culprit)
-	f.awaitParked(refused)
-	f.run("discard-parked", printLabels, refused)
-	f.awaitCount("label where printed = '1200;' and event_id like any (array['O-104/%', 'O-201/%'])", 3)
-	require.NotZero(f.t, f.count("idempotency_parked where state = 'stuck'"))
-
-	f.deploy(good)
-	f.step(retryHandler)
-	r := &recovery{fleet: f, since: since, rewindTo: rewindTo}
-	r.pause()
-	r.undoDownstream()
-	r.admitMessages()
-	f.run("forget", printLabels, refused)
-	r.pauseDownstream()
-	r.undoUpstream()
-	r.forget()
-	r.rewind()
-	r.resume()
-
-	f.awaitParked(numericZip.ID)
-	f.correct(numericZip)
-	f.requireChangedRequest(culprit, f.awaitParked(culprit))
-	f.awaitNoLag("-orders")
-	require.Equal(f.t, "0\n", f.runBlock(countNotParked))
-	// The person refunds the difference at the provider.
-	right := paymentOf(culprit, price)
-	f.exec("update payment set event_id = '" + right + "' where event_id = '" + paymentOf(culprit, 100*price) + "'")
-	f.step("update-request.sql", "OPERATION_KEY="+culprit, "REQUEST="+strconv.Quote(right))
-	f.step(`idempotency retry "$HANDLER" "$EVENT_ID"`, "EVENT_ID="+culprit)
-	f.awaitCount(parkedOf(labels), 0)
-	r.releasePayments()
-	r.requireComplete()
-}
-
-// requireChangedRequest checks that an event has failed with the error that the guide shows.
-func (s *shop) requireChangedRequest(operationKey, got string) {
-	shown := manualtest.Block(s.t, "text", `call "payment.capture/P-1": the operation key was used before`)
-	require.Contains(s.t, got, strings.Replace(strings.TrimSpace(shown), "P-1", operationKey, 1))
 }
 
 func chainIsRestored(f *fleet) {
@@ -215,6 +152,7 @@ func oldReleaseIsPaused(f *fleet) {
 	f.step(resumeHandler)
 }
 
+// oldReleaseHasIgnoredAType follows the steps for a service that can't use the replay command.
 func oldReleaseHasIgnoredAType(f *fleet) {
 	rewindTo := f.now()
 	parkRefunds(f)
@@ -227,10 +165,22 @@ func oldReleaseHasIgnoredAType(f *fleet) {
 	require.Zero(f.t, f.count("refund"))
 
 	f.deploy(good)
-	r := &recovery{fleet: f, since: since, rewindTo: rewindTo}
-	r.replay()
-	r.acceptDifferences("refund")
-	r.requireComplete()
+	f.step(pausePrinter)
+	f.step(pauseHandler)
+	f.exec(`create table undone as select event_id from idempotency_claim
+			where subscriber_id = '` + labels + `' and claimed_at >= '` + since + `' and topic not like '(discarded)%';
+		create table label_before_fix as select * from label where event_id in (table undone);
+		delete from label where event_id in (table undone);
+		delete from refund where event_id in (table undone);
+		update order_state set labels = (select count(*) from label where split_part(event_id, '/', 1) = order_id)`)
+	require.Contains(f.t, f.runBlock(forgetSince, "SINCE="+since), fmt.Sprintf("Deleted: %d claims", f.count("undone")))
+	f.rewind(f.name+"-orders", f.name+"-orders", rewindTo)
+	f.step(resumeHandler)
+
+	f.awaitNoLag("-orders")
+	f.awaitCount(parkedOf(labels), 0)
+	f.exec("update label l set printed = b.printed from label_before_fix b where b.event_id = l.event_id")
+	f.step(resumePrinter)
 }
 
 // parkRefunds runs the release that the team then rolls back.

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -86,6 +87,15 @@ func TestRestoreCheck(t *testing.T) {
 			before: func() { d.parkConflict("c") },
 			after:  func() { d.lose("c") },
 			output: oneMissing + unfinished, failure: repair, missing: []string{"c"}, unfinished: []string{"c"},
+		},
+		{
+			name: "PausesAndReplaysAreNotEvents",
+			before: func() {
+				const insert = "insert into idempotency_claim (subscriber_id, event_id, topic) select unnest($1::text[]), $2, ''"
+				must(d.pool.Exec(t.Context(), insert, []string{pause.Prefix + labels, pause.ReplayPrefix + labels}, pause.EventID))
+			},
+			after:  func() { d.lose(pause.EventID) },
+			output: "0\n",
 		},
 		{name: "DeadLetterIsNotExpected", before: func() { d.saveFailure("dead") }, output: "0\n"},
 		// A claim that has expired can't be told from one that was lost, so the runbook leaves that to the reader.

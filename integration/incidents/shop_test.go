@@ -42,6 +42,21 @@ import (
 
 const scriptsDir = "../../docs/recovery"
 
+// These texts tell the runbooks' blocks apart.
+const (
+	pauseHandler  = `idempotency pause "$HANDLER"`
+	resumeHandler = `idempotency resume "$HANDLER"`
+	retryHandler  = `idempotency retry-all "$HANDLER"`
+	pausePrinter  = `idempotency pause "$DOWNSTREAM"`
+	resumePrinter = `idempotency resume "$DOWNSTREAM"`
+	skipEvent     = `idempotency skip "$HANDLER" "$EVENT_ID"`
+	forgetSince   = `idempotency forget "$HANDLER" --since "$SINCE"`
+	restoreBackup = "pg_restore --clean"
+)
+
+// runbookVariables are the values that the runbooks use as examples.
+var runbookVariables = []string{"HANDLER=" + labels, "DOWNSTREAM=" + printLabels}
+
 // shop is all that surrounds the service: its database, its topics, the payment provider and the tools of the person on call.
 type shop struct {
 	t       *testing.T
@@ -299,19 +314,7 @@ func (s *shop) requireShown(query string, args, patterns []string) string {
 // runBlock runs the [shop.block] with the text, confirms its question, and returns its output.
 func (s *shop) runBlock(text string, variables ...string) string {
 	s.t.Helper()
-	return s.confirm(s.block(text), variables...)
-}
-
-// runUsage is [shop.runBlock] for a command in a script's opening comment.
-func (s *shop) runUsage(text string, variables ...string) string {
-	s.t.Helper()
-	return s.confirm(s.usage(text), variables...)
-}
-
-// confirm runs a block that must succeed, and answers yes to its question.
-func (s *shop) confirm(block string, variables ...string) string {
-	s.t.Helper()
-	out, err := s.shell(block, "yes", variables...)
+	out, err := s.shell(s.block(text), "yes", variables...)
 	require.NoError(s.t, err, out)
 	return out
 }
@@ -320,24 +323,6 @@ func (s *shop) confirm(block string, variables ...string) string {
 func (s *shop) block(text string) string {
 	s.t.Helper()
 	return manualtest.Block(s.t, "sh", text)
-}
-
-// indentedComment matches an example in a script's comment. The lists there are indented less.
-var indentedComment = regexp.MustCompile(`(?m)^--\n((?:--    .*\n)+)`)
-
-// usage returns the one example that contains the text, from the opening comments of all scripts.
-func (s *shop) usage(text string) string {
-	s.t.Helper()
-	var found []string
-	for _, name := range must(filepath.Glob(filepath.Join(scriptsDir, "*.sql"))) {
-		for _, match := range indentedComment.FindAllStringSubmatch(string(must(os.ReadFile(name))), -1) {
-			if strings.Contains(match[1], text) {
-				found = append(found, strings.ReplaceAll(match[1], "--    ", ""))
-			}
-		}
-	}
-	require.Len(s.t, found, 1, "the scripts' examples with %q", text)
-	return found[0]
 }
 
 // copyScripts returns a working directory that holds the runbooks' scripts.

@@ -243,7 +243,8 @@ command that undoes the pause.`,
 			usage: "forget SUBSCRIBER --since TIME", flags: "--yes", Run: Operator.ForgetSince,
 			summary: "delete a paused handler's claims from TIME onward, so you can replay those events",
 			details: `With --since, delete a paused handler's claims from TIME onward, so you can replay those events in
-order. Follow the steps in docs/guides/replay.md.
+order. It's for services that can't use package replay, so you undo the handler's writes and rewind
+the broker yourself. Follow the steps in docs/guides/recover.md#replay-on-mysql-or-sqlite.
 
 The handler must be paused and idle, with no parked events. The claims of discarded and skipped
 events are kept, so a replay doesn't bring them back. If the command is interrupted, run it again to

@@ -32,7 +32,7 @@ func (l *Listener) checkFailureStreak(handler *handlerState, result event.Result
 }
 
 // checkDuplicateStreak reports the first long streak of duplicates. If a user rebuilds their tables
-// from a topic but keeps the claims, every event is silently skipped. An ordinary replay looks the
+// from a topic but keeps the claims, every event is silently skipped. An ordinary rewind looks the
 // same, so this isn't logged as an error.
 func (l *Listener) checkDuplicateStreak(result event.Result) {
 	subscriber := l.subscriber(result.SubscriberID)
@@ -50,9 +50,9 @@ func (l *Listener) checkDuplicateStreak(result event.Result) {
 
 	wasLogged := subscriber.hasLoggedReplay.Swap(true)
 	if !wasLogged {
-		const line = "idempotency: skipping many duplicates in a row, which is normal during a replay; " +
-			"if you're rebuilding tables from scratch, delete the handler's claims with Purge " +
-			"and restart the rebuild (see docs/guides/rebuild.md#rebuild-in-place)"
+		const line = "idempotency: skipping many duplicates in a row, which is normal after a rewind; " +
+			"if you're rebuilding tables from scratch, the handler's claims have to be deleted too " +
+			"(see docs/guides/rebuild.md#rebuild-in-place)"
 		l.logger.Info(line, watermill.LogFields{"subscriber": result.SubscriberID, "duplicates": limits.ManyDuplicates})
 	}
 }
