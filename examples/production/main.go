@@ -29,6 +29,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
+	"github.com/watermill-idempotency/idempotency/replay"
 )
 
 // schema stands in for your own migrations.
@@ -79,6 +80,11 @@ func run(ctx context.Context) error {
 	router := message.NewDefaultRouter(watermill.NewSlogLogger(nil))
 	idem.Install(router)
 	router.AddConsumerHandler("create-label", "orders", parking.Wrap(sub), createLabel(store.DB(), publisher))
+
+	// This command repairs the rows of a bad release, while the other instances keep running.
+	if len(os.Args) > 1 && os.Args[1] == "replay" {
+		return replay.Run(ctx, router, os.Args[2:], os.Stdin, os.Stdout)
+	}
 
 	// These routes have no authentication, so keep the port private.
 	prometheus.MustRegister(metrics.For(idem))

@@ -34,7 +34,7 @@ func oldPrimaryIsReadable(f *fleet) {
 	o.stopAll()
 	o.save()
 	o.importSaved()
-	o.replay()
+	o.redeliver()
 
 	// Until its correction has been rebuilt, the check holds back the downstream handler.
 	out, err := o.shell(o.block("restore-check.sql"), "")
@@ -66,7 +66,7 @@ func oldPrimaryIsGone(f *fleet) {
 	o.step("restore-calls.sql")
 	o.step(skipEvent, "EVENT_ID="+o.discarded.ID)
 
-	o.replay()
+	o.redeliver()
 	o.correctAndResume()
 	o.discardWaiting()
 }
@@ -85,12 +85,23 @@ func serviceOutrunsAFailover(f *fleet) {
 	o.importSaved()
 	_, err := o.shell(o.block("restore-check.sql"), "")
 	require.Error(f.t, err)
-	o.deploy(good)
 	for _, e := range []event{packed, o.waiting[0]} {
 		o.run("discard-key", labels, e.ID)
 		o.run("forget", labels, e.ID)
 	}
 
+	// The downstream handler has updated the labels, so the replay command would refuse to remove them.
+	o.step(pausePrinter)
+	o.step(pauseHandler)
+	o.undoByHand(printLabels, asInGuides(o.lastCommit), undoParcels)
+	o.undoByHand(labels, asInGuides(o.lastCommit), undoLabels)
+	o.rewindBoth()
+	o.step(resumeHandler)
+	o.catchUp()
+
+	o.correctAndResume()
+	o.requireNoneMissing()
+	o.discardWaiting()
 }
 
 // failOver leaves the service running, with the promoted standby as its only database.
@@ -178,12 +189,20 @@ func (o *failover) importSaved() {
 
 func (o *failover) rewindTo() string { return asInGuides(o.lastCommit.Add(-time.Hour)) }
 
-// replay rewinds the broker, and waits until the upstream handler has caught up.
-func (o *failover) replay() {
+// redeliver rewinds the broker, and waits until the upstream handler has caught up.
+func (o *failover) redeliver() {
+	o.rewindBoth()
+	o.step(pausePrinter)
+	o.catchUp()
+}
+
+func (o *failover) rewindBoth() {
 	for _, topic := range []string{"-orders", "-labels"} {
 		o.rewind(o.name+topic, o.name+topic, o.rewindTo())
 	}
-	o.step(pausePrinter)
+}
+
+func (o *failover) catchUp() {
 	o.deploy(good)
 	o.awaitNoLag("-orders")
 	o.awaitParked(numericZip.ID)

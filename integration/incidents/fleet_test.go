@@ -60,7 +60,7 @@ func (f *fleet) deploy(r release) {
 		in := &f.instances[i]
 		isReplaced := in.process != nil
 		f.stopInstance(in)
-		in.process = proctest.Command(append(slices.Clone(f.command.Env), releaseVariable+"="+string(r), fmt.Sprint(atOnceVariable, "=", f.atOnce))...)
+		in.process = f.newProcess(r)
 		in.log, in.ended = f.follow(in.process)
 		if isReplaced {
 			in.log.Await(f.t, started)
@@ -69,6 +69,10 @@ func (f *fleet) deploy(r release) {
 	for _, in := range f.instances {
 		in.log.Await(f.t, started)
 	}
+}
+
+func (f *fleet) newProcess(r release) *exec.Cmd {
+	return proctest.Command(append(slices.Clone(f.command.Env), releaseVariable+"="+string(r), fmt.Sprint(atOnceVariable, "=", f.atOnce))...)
 }
 
 func (f *fleet) stopAll() {
@@ -99,6 +103,36 @@ func (f *fleet) step(text string, variables ...string) {
 	f.t.Helper()
 	f.goOn(5)
 	f.runBlock(text, variables...)
+}
+
+// replay runs the service's replay command, which must succeed.
+func (f *fleet) replay(args ...string) {
+	f.t.Helper()
+	process := f.newProcess(good)
+	process.Args, process.Stderr = slices.Concat(process.Args, []string{"replay"}, args), nil
+
+	out, err := process.CombinedOutput()
+	require.NoError(f.t, err, "%s", out)
+}
+
+// These statements reverse each handler's writes for the events in the table undone.
+const (
+	undoLabels = `delete from label where event_id in (table undone);
+		delete from refund where event_id in (table undone);
+		update order_state set labels = (select count(*) from label where split_part(event_id, '/', 1) = order_id)`
+	undoParcels = `update label set printed = '' where event_id in (select label from parcel where event_id in (table undone));
+		delete from parcel where event_id in (table undone)`
+)
+
+// undoByHand reverses a paused handler's writes and deletes its claims, without the replay command.
+func (f *fleet) undoByHand(subscriberID, since, statements string) {
+	f.t.Helper()
+	f.exec(fmt.Sprintf(`create table undone as select event_id from idempotency_claim
+		where subscriber_id = '%s' and claimed_at >= '%s' and topic not like '(discarded)%%'; %s`, subscriberID, since, statements))
+
+	out := f.runBlock(forgetSince, "HANDLER="+subscriberID, "SINCE="+since)
+	require.Contains(f.t, out, fmt.Sprintf("Deleted: %d claims", f.count("undone")))
+	f.exec("drop table undone")
 }
 
 // lag counts the events of a topic that its group has not committed.

@@ -17,6 +17,7 @@ import (
 func TestRepairs(t *testing.T) {
 	compareWithControl(t, 3, map[string]func(*fleet){
 		"ChainIsRestored":           chainIsRestored,
+		"RestoreRewindsTooLittle":   restoreRewindsTooLittle,
 		"OldPrimaryIsReadable":      oldPrimaryIsReadable,
 		"OldPrimaryIsGone":          oldPrimaryIsGone,
 		"ServiceOutrunsAFailover":   serviceOutrunsAFailover,
@@ -125,6 +126,50 @@ func chainIsRestored(f *fleet) {
 	require.Equal(f.t, "0\n", f.runBlock("restore-check.sql"))
 }
 
+func restoreRewindsTooLittle(f *fleet) {
+	rewindTo := f.now()
+	f.deploy(good)
+	f.goOn(20)
+	f.awaitIdle()
+	f.backUp()
+	f.goOn(20)
+	f.awaitIdle()
+	tooLate := f.now()
+	f.goOn(20)
+	f.awaitIdle()
+
+	f.stopAll()
+	for _, text := range []string{"restore-save.sql", restoreBackup, "restore-calls.sql", "restore-discards.sql"} {
+		f.step(text, "SAVE_FROM="+rewindTo)
+	}
+	f.rewind(f.name+"-orders", f.name+"-orders", tooLate)
+	f.rewind(f.name+"-labels", f.name+"-labels", rewindTo)
+	f.step(pausePrinter)
+	since := f.now()
+	f.deploy(good)
+	f.awaitNoLag("-orders")
+	out, err := f.shell(f.block("restore-check.sql"), "")
+	require.Error(f.t, err)
+	require.Contains(f.t, out, labels+"|20\n")
+
+	// The missing events run after the later ones, and leave old states behind.
+	f.stopAll()
+	f.rewind(f.name+"-orders", f.name+"-orders", rewindTo)
+	f.deploy(good)
+	f.awaitNoLag("-orders")
+	f.awaitCount(parkedOf(labels), 0)
+	out, err = f.shell(f.block("restore-check.sql"), "")
+	require.Error(f.t, err)
+	require.NotContains(f.t, out, labels+"|")
+
+	subtract := f.writeFile("subtract.sql", `update order_state
+		set labels = labels - (select count(*) from removed_label where split_part(event_id, '/', 1) = order_id)`)
+	f.replay(labels, "--since", since, "--table", "label", "--table", "refund", "--undo-sql", filepath.Join(f.dir, subtract), "--yes")
+	f.step(resumePrinter)
+	f.awaitIdle()
+	require.Equal(f.t, "0\n", f.runBlock("restore-check.sql"))
+}
+
 func oldReleaseFailsOnANewType(f *fleet) {
 	parkRefunds(f)
 
@@ -167,13 +212,8 @@ func oldReleaseHasIgnoredAType(f *fleet) {
 	f.deploy(good)
 	f.step(pausePrinter)
 	f.step(pauseHandler)
-	f.exec(`create table undone as select event_id from idempotency_claim
-			where subscriber_id = '` + labels + `' and claimed_at >= '` + since + `' and topic not like '(discarded)%';
-		create table label_before_fix as select * from label where event_id in (table undone);
-		delete from label where event_id in (table undone);
-		delete from refund where event_id in (table undone);
-		update order_state set labels = (select count(*) from label where split_part(event_id, '/', 1) = order_id)`)
-	require.Contains(f.t, f.runBlock(forgetSince, "SINCE="+since), fmt.Sprintf("Deleted: %d claims", f.count("undone")))
+	f.exec("create table label_before_fix as table label")
+	f.undoByHand(labels, since, undoLabels)
 	f.rewind(f.name+"-orders", f.name+"-orders", rewindTo)
 	f.step(resumeHandler)
 
