@@ -133,6 +133,28 @@ func TestSendCommandFeedsTheProductionExample(t *testing.T) {
 	process.stop()
 }
 
+// The command runs beside an instance, so it must come before the HTTP server, whose port is taken.
+func TestProductionExampleRebuildsItsTable(t *testing.T) {
+	t.Parallel()
+	s := newServiceFrom(t, productionExample)
+	service := s.build()
+	process := service.start(s.env)
+	s.sendEvent("O-1/placed", validOrder)
+	s.awaitAnswer("/metrics", `idempotency_attempts_total\{.*"processed".*\} 1`)
+	s.exec("delete from shipping_label")
+	replay := exec.CommandContext(t.Context(), service.path(),
+		"replay", s.name+".create-label", "--rebuild", "--table", "shipping_label", "--yes")
+	replay.Env = s.env
+
+	out, err := replay.CombinedOutput()
+
+	require.NoError(t, err, "%s", out)
+	require.Equal(t, "O-1/placed", s.query(shippingLabels)())
+	await.Value(t, "0", s.query("select count(*)::text from idempotency_outbox"))
+	require.Equal(t, []string{"O-1"}, s.announcedOrders())
+	process.stop()
+}
+
 // sendEvent publishes an event whose ID starts with its order's, as in "O-1/placed".
 func (s *service) sendEvent(eventID, payload string) {
 	s.t.Helper()
