@@ -52,7 +52,7 @@ func TestRestoreCheck(t *testing.T) {
 		{
 			name:   "ParkedEventIsProcessed",
 			before: func() { d.park(labels, "p") },
-			after:  func() { d.unparkAll(); d.deliver(labels, rightLabel, "p") },
+			after:  func() { d.unparkAll(); d.deliver(rightLabel, "p") },
 			output: "0\n",
 		},
 		{
@@ -121,7 +121,7 @@ func TestRestoreCheck(t *testing.T) {
 			d.t = t
 			d.exec("delete from idempotency_claim; delete from idempotency_failure")
 			d.unparkAll()
-			d.deliver(labels, rightLabel, "a", "b", "c")
+			d.deliver(rightLabel, "a", "b", "c")
 			if c.before != nil {
 				c.before()
 			}

@@ -43,10 +43,10 @@ func TestRecoverySQL(t *testing.T) {
 func rowsAreFixedInPlace(d *drill) {
 	d.command.Program = commandtest.Build(d.t).Program
 	// This label really is expensive, and only its age tells it from the wrong ones.
-	d.deliver(labels, wrongLabel, "old")
+	d.deliver(wrongLabel, "old")
 	d.startIncident()
-	d.deliver(labels, wrongLabel, "a", "b", "edited")
-	d.deliver(labels, rightLabel, "right")
+	d.deliver(wrongLabel, "a", "b", "edited")
+	d.deliver(rightLabel, "right")
 	require.Contains(d.t, d.runBlock(pauseHandler), "The handler has stopped")
 
 	backUp := d.block("create table label_before_fix")
@@ -60,7 +60,7 @@ func rowsAreFixedInPlace(d *drill) {
 	require.Equal(d.t, 3, d.count("label_before_fix where cents = 1200"))
 
 	d.runBlock(resumeHandler)
-	d.deliver(labels, rightLabel, "a", "b", "new")
+	d.deliver(rightLabel, "a", "b", "new")
 	want := []string{"(a,12)", "(b,12)", "(edited,15)", "(new,12)", "(old,1200)", "(right,12)"}
 	require.Equal(d.t, want, d.rows("(select event_id, cents from label)"))
 }
@@ -97,7 +97,7 @@ func requestIsUpdated(d *drill) {
 func exportIsIncomplete(d *drill) {
 	save := "rm -rf saved\n" + d.block("restore-save.sql")
 	check := d.block("restore-check.sql")
-	d.deliver(labels, rightLabel, "a")
+	d.deliver(rightLabel, "a")
 
 	d.fail(save, "invalid input syntax")
 	require.NoFileExists(d.t, filepath.Join(d.dir, "saved", "calls.csv"))
@@ -141,8 +141,8 @@ func (d *drill) startIncident() {
 	require.NoError(d.t, d.pool.QueryRow(d.t.Context(), "select now()::text").Scan(&d.since))
 }
 
-func (d *drill) deliver(subscriberID, statement string, events ...string) {
-	idem := must(idempotency.New(d.store, idempotency.WithSubscriberID(subscriberID)))
+func (d *drill) deliver(statement string, events ...string) {
+	idem := must(idempotency.New(d.store, idempotency.WithSubscriberID(labels)))
 	handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
 		key, _ := idempotency.KeyFromContext(msg.Context())
 		_, err := d.store.DB().Exec(msg.Context(), statement, key.EventID, key.SubscriberID)
