@@ -117,9 +117,10 @@ func (h *history) open(ctx context.Context) (cursorHeap, error) {
 		}
 	}
 
-	var cursors cursorHeap
+	memory := int32(historyMemory / max(len(partitions), 1)) //nolint:gosec // at most historyMemory
+	var cursors []*cursor
 	for _, partition := range partitions {
-		c, err := newCursor(h.client, h.topic, partition, int32(historyMemory/len(partitions)))
+		c, err := newCursor(h.client, h.topic, partition, memory)
 		if err != nil {
 			return nil, fmt.Errorf("look up the offsets of partition %d: %w", partition, err)
 		}
@@ -216,7 +217,7 @@ func (h *history) newMessage(
 		return nil, ctx.Err()
 	}
 
-	decoded.msg.SetContext(&recordContext{Context: ctx, record: record, recordKey: decoded.key})
+	decoded.msg.SetContext(&recordContext{Context: ctx, record: record, recordKey: decoded.key}) //nolint:contextcheck // it wraps ctx
 	return decoded.msg, nil
 }
 
@@ -246,7 +247,7 @@ type cursorHeap []*cursor
 
 func (h *cursorHeap) Len() int      { return len(*h) }
 func (h *cursorHeap) Swap(i, j int) { (*h)[i], (*h)[j] = (*h)[j], (*h)[i] }
-func (h *cursorHeap) Push(c any)    { *h = append(*h, c.(*cursor)) }
+func (h *cursorHeap) Push(c any)    { *h = append(*h, c.(*cursor)) } //nolint:forcetypeassert // only cursors are pushed
 
 func (h *cursorHeap) Less(i, j int) bool {
 	a, b := (*h)[i].records[0], (*h)[j].records[0]

@@ -339,6 +339,7 @@ func TestHistoryAndNetworkTrouble(t *testing.T) {
 	errNoRoute := errors.New("no route")
 
 	t.Run("BrokenConnection", func(t *testing.T) {
+		t.Parallel()
 		failures := make(chan error, 1)
 		network := hooked(func() error {
 			select {
@@ -353,12 +354,14 @@ func TestHistoryAndNetworkTrouble(t *testing.T) {
 	})
 
 	t.Run("Outage", func(t *testing.T) {
+		t.Parallel()
 		network := &network{}
 		_, err := collect(topic.history(t.Context(), withSmallFetches(network)), func() { network.err.Store(&errNoRoute) })
 		require.ErrorContains(t, err, "fetch offset 1 of partition 0")
 	})
 
 	t.Run("CancelWhileKafkaHangs", func(t *testing.T) {
+		t.Parallel()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		hang := make(chan struct{}, 1)
@@ -382,7 +385,9 @@ func TestHistoryStopsEarly(t *testing.T) {
 	defer cancel()
 
 	var first *message.Message
-	for first = range topic.history(ctx) {
+	for msg, err := range topic.history(ctx) {
+		require.NoError(t, err)
+		first = msg
 		break
 	}
 	ids, err := collect(topic.history(ctx), cancel)
