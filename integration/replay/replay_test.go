@@ -40,6 +40,10 @@ func TestKillInEachStep(t *testing.T) {
 				d.sendOrders(3)
 			}
 
+			// This shows that the handler has joined its group, so only a pause can hold up the next cancellation.
+			d.send("cancellations", order{Number: 1})
+			d.awaitClaims("refund", 1)
+
 			// This is the lock of an event that's in progress.
 			d.killAtLock(args, "lock table idempotency_claim in row exclusive mode", "idempotency_claim")
 			require.Zero(t, d.count("pg_trigger where tgrelid = 'idempotency_claim'::regclass and not tgisinternal"))
@@ -66,7 +70,7 @@ func TestKillInEachStep(t *testing.T) {
 
 			d.killAtLock(args, "select from idempotency_claim where subscriber_id like '(paused)%' for update", "idempotency_claim")
 			expect("resuming", "finished", true)
-			require.Zero(t, d.count("refund"))
+			require.Equal(t, 1, d.count("refund"), "a cancellation has run during the replay")
 
 			d.killAtLock(args, "select from idempotency_claim where subscriber_id like '(replaying)%' for update", "idempotency_claim")
 			require.Equal(t, "finished", d.state())
@@ -74,7 +78,7 @@ func TestKillInEachStep(t *testing.T) {
 
 			d.replay(args)
 			d.sendOrders(3)
-			d.awaitClaims("refund", 1)
+			d.awaitClaims("refund", 2)
 			d.judge()
 			require.Equal(t, 1, d.count("idempotency_replay"), "a rerun has started a second replay")
 		})
