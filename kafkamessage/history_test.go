@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"iter"
 	"net"
-	"runtime"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -397,30 +395,23 @@ func TestHistoryStopsEarly(t *testing.T) {
 	require.ErrorIs(t, first.Context().Err(), context.Canceled)
 }
 
-// The records compress so well that one fetch has all of a partition's, and the topic has 256 MiB.
-// The test isn't parallel, because it measures the heap.
+// The records compress so well that one fetch has them all.
 func TestHistoryLimitsItsMemory(t *testing.T) {
-	const partitions, count = 8, 512
-	topic, now := newTopic(t, partitions), time.Now()
-	var want []string
+	t.Parallel()
+	topic := newTopic(t, 1)
 	var records []*sarama.ProducerMessage
-	for i := range int32(count) {
-		want = append(want, strconv.Itoa(int(i)))
-		record := topic.record(want[i], i%partitions, now.Add(time.Duration(i)*time.Millisecond))
-		record.Value = sarama.ByteEncoder(make([]byte, 512<<10))
-		records = append(records, record)
+	for _, kibibytes := range []int{40, 40, 40, 200, 40, 40} {
+		records = append(records, &sarama.ProducerMessage{Topic: topic.name, Value: make(sarama.ByteEncoder, kibibytes<<10)})
 	}
 	require.NoError(t, topic.producer("").SendMessages(records))
-	heapSize := func() int64 {
-		var stats runtime.MemStats
-		runtime.GC()
-		runtime.GC() // empties Sarama's pools
-		runtime.ReadMemStats(&stats)
-		return int64(stats.HeapAlloc)
-	}
-	before := heapSize()
+	client, err := sarama.NewClient(topic.brokers, topic.config)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, client.Close()) }()
 
-	requireHistory(t, want, topic.history(t.Context()), func() { require.Less(t, heapSize()-before, int64(128<<20)) })
+	loads, err := kafkamessage.CursorLoads(t.Context(), client, topic.name, 100<<10)
+
+	require.NoError(t, err)
+	require.Equal(t, [][]int64{{0, 1}, {2}, {3}, {4, 5}}, loads)
 }
 
 func TestSubscribersHandAReplayTheirHistory(t *testing.T) {
