@@ -120,6 +120,8 @@ func TestRebuild(t *testing.T) {
 			d := newDrill(t, service{HasDeadLetters: hasDeadLetters})
 			d.deploy(bad)
 			d.sendOrders(20)
+			d.awaitOrders()
+			expiry := d.now()
 			d.send("orders", poison)
 			d.sendAborted(order{Number: 9002, Cents: 1})
 			d.sendOrders(20)
@@ -127,12 +129,10 @@ func TestRebuild(t *testing.T) {
 			d.awaitPoison()
 			d.live.Stop()
 
-			d.Exec(d.db, "delete from idempotency_claim where event_id ~ '^order/1?[0-9]$'")
+			d.Exec(d.db, "delete from idempotency_claim where event_id like 'order/%' and claimed_at < '"+expiry+"'")
 			d.sendOrders(10)
 			d.sendAborted(order{Number: 9003, Cents: 1})
-
-			// Without their claims, nothing shows that the handler wrote the oldest rows.
-			args := strings.Fields("label --rebuild --table item --table label --table customer --table last_order --discard-changes")
+			args := strings.Fields("label --rebuild --table item --table label --table customer --table last_order")
 
 			d.killAtTrap(args, inHandler, 12)
 			require.Less(t, d.count("label"), 40)
