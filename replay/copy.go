@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -207,34 +209,61 @@ func (c *command) restoreRows(ctx context.Context, tx txn) error {
 			enable += "alter table " + part.Name + " enable trigger " + trigger + "; "
 		}
 	}
-	return tx.exec(ctx, disable+`with `+strings.Join(steps, ", ")+` select; set constraints all immediate; `+enable)
+
+	counts, err := countWrites(ctx, tx, func() error { return tx.exec(ctx, disable+`with `+strings.Join(steps, ", ")+` select`) })
+	if err != nil {
+		return err
+	}
+	for table, n := range counts {
+		if n > 0 && !slices.Contains(c.record.written(), table) {
+			return fmt.Errorf("%d rows of %s refer to rows that the replay wrote; finish the replay, or remove those references", n, table)
+		}
+	}
+	return tx.exec(ctx, enable+"select")
 }
 
-// findDifference fills two temporary tables. "old" has the rows that have to come back, and "new" locates
-// the rows that the replay has left in their place.
-func (c *command) findDifference(ctx context.Context, tx txn, part copiedPart, prefix string) error {
-	// A row's text depends on the session that wrote it, so it's parsed and written again.
-	err := tx.exec(ctx, strings.NewReplacer("{p}", prefix, "{part}", part.Name, "{name}", literal(part.Name)).Replace(fmt.Sprintf(`
-		create temporary table {p}net on commit drop as select image::{part}::text as image, sum(n) as n
+const (
+	// copiedImages has the rows that the replay has removed from {part} or added to it. A row's text depends
+	// on the session that wrote it, so only the parsed rows can be compared.
+	copiedImages = `create temporary table {p}images on commit drop as select id, n, image::{part} as r
 			from {schema}idempotency_replay_copy, lateral (values (old_row, -1), (new_row, 1)) v (image, n)
-			where replay_id = %d and part = {name} and image is not null group by 1 having sum(n) <> 0;
-		analyze {p}net;
-		create temporary table {p}old on commit drop as select (r).*
-			from (select image::{part} as r from {p}net, generate_series(1, -n) offset 0) parsed;
-		create temporary table {p}new on commit drop as select place, image from (
+			where replay_id = {id} and part = {name} and image is not null;
+		create temporary table {p}net on commit drop as select r::text as image, sum(n) as n from {p}images group by 1 having sum(n) <> 0;
+		analyze {p}images, {p}net;
+		create temporary table {p}intact on commit drop as select place, image from (
 			select t.ctid as place, net.*, row_number() over (partition by net.image) as nth
 			from only {part} t join {p}net net on net.image = (t.*)::text
-		) numbered where nth <= n;
-		analyze {p}old, {p}new`, c.record.ID)))
-	if err != nil {
+		) numbered where nth <= n;`
+
+	differenceByKey = `create temporary table {p}old on commit drop as select (r).*
+			from (select distinct on ({(r).key}) r, n from {p}images order by {(r).key}, id, n) first where n < 0;
+		create temporary table {p}new on commit drop as select t.ctid as place
+			from only {part} t where ({t.key}) in (select {(r).key} from {p}images);`
+
+	differenceByText = `create temporary table {p}old on commit drop as select (r).*
+			from (select image::{part} as r from {p}net, generate_series(1, -n) offset 0) parsed;
+		create temporary table {p}new on commit drop as select place from {p}intact;`
+)
+
+// findDifference fills two temporary tables. "old" has the rows that have to come back, and "new" locates
+// the rows that are in their place.
+func (c *command) findDifference(ctx context.Context, tx txn, part copiedPart, prefix string) error {
+	difference := differenceByText
+	if len(part.Key) > 0 {
+		difference = differenceByKey
+	}
+
+	fill := strings.NewReplacer("{p}", prefix, "{part}", part.Name, "{name}", literal(part.Name), "{id}", strconv.FormatInt(c.record.ID, 10),
+		"{(r).key}", qualify("(r).", part.Key), "{t.key}", qualify("t.", part.Key))
+	if err := tx.exec(ctx, fill.Replace(copiedImages+difference+`analyze {p}old, {p}new, {p}intact`)); err != nil {
 		return fmt.Errorf("read the copy of %s, whose columns must not have changed: %w", part.Name, err)
 	}
 
-	changed, err := texts(ctx, tx, `select left(image, 200) from `+prefix+`net left join (
-		select image, count(*) as found from `+prefix+`new group by image) f using (image) where n > coalesce(found, 0) limit 3`)
-	if err == nil && len(changed) > 0 {
+	changed, err := texts(ctx, tx, fill.Replace(`select left(image, 200) from {p}net left join (
+		select image, count(*) as found from {p}intact group by image) f using (image) where n > coalesce(found, 0) limit 3`))
+	if err == nil && len(changed) > 0 && !c.flags.DiscardsChanges {
 		return fmt.Errorf("other code has changed rows in %s since the replay wrote them as %q; "+
-			"finish the replay, or reverse those changes first", part.Name, changed)
+			"finish the replay, or save those changes and add --discard-changes", part.Name, changed)
 	}
 	return err
 }

@@ -3,7 +3,6 @@ package replay_test
 import (
 	"context"
 	"errors"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -60,7 +59,7 @@ func TestReplayPublishesNothing(t *testing.T) {
 
 	// An archive can't say whether the handler has ever received an event without a claim.
 	s.sql("delete from idempotency_claim where event_id = 'o-00'")
-	s.refuses("--rebuild --yes --discard-changes --table label --table item --table customer --table last_order", "may never have been sent")
+	s.refuses(rebuild, "may never have been sent")
 }
 
 func TestUnpublishedMessagesKeepTheirClaims(t *testing.T) {
@@ -149,11 +148,18 @@ func TestFinalFailuresStand(t *testing.T) {
 	}
 	s.incident()
 
+	// A fix that rejects another event stops, or a later replay would leave that event out.
 	rejected = "o-06"
-	out := s.succeeds(whole + " --table rejection")
-
+	out, err := s.run(t.Context(), nil, whole+" --table rejection")
+	require.ErrorContains(t, err, `stopped at the event "o-06"`)
 	require.Contains(t, out, "Leave out 1 final failures")
-	require.Contains(t, out, "1 events failed for good")
-	require.Equal(t, "(o-04) (o-06)", s.table("rejection"))
-	require.False(t, strings.Contains(s.table("label"), "o-04") || strings.Contains(s.table("label"), "o-06"))
+
+	rejected = "o-04"
+	s.succeeds("")
+	rows := s.rows()
+
+	require.Contains(t, s.succeeds(rebuild+" --table rejection"), "1 events failed for good")
+	require.Equal(t, rows, s.rows())
+	require.Equal(t, "(o-04)", s.table("rejection"))
+	require.NotContains(t, s.table("label"), "o-04")
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/rerun"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 // callSource marks the copy's rows that hold a call's saved and changed request.
@@ -22,6 +23,9 @@ const callSource = "idempotency_call"
 // errUnsafeStart marks a refusal at the first event. No progress is lost by putting the replay back, and
 // the user can then change any flag.
 var errUnsafeStart = errors.New("the first event showed that the replay isn't safe")
+
+var errNotDelivered = errors.New("other middleware didn't pass the event on to the handler; " +
+	"leave out middleware such as Deduplicator or InstantAck when you run the command")
 
 // runEvents runs the events in the order in which the search found them.
 func (c *command) runEvents(ctx context.Context, events *eventList) error {
@@ -72,7 +76,7 @@ func (c *command) runEvents(ctx context.Context, events *eventList) error {
 // runEvent delivers an event until it has committed or failed.
 func (c *command) runEvent(ctx context.Context, g *guard, e *listedEvent, msg *message.Message, bar *progress) error {
 	for {
-		d := &delivery{command: c, guard: g, event: e, err: errors.New("other middleware didn't pass the event on to the handler")}
+		d := &delivery{command: c, guard: g, event: e, err: errNotDelivered}
 
 		attempt := msg.Copy()
 		attempt.SetContext(rerun.WithEvent(msg.Context(), d))
@@ -94,7 +98,7 @@ func (c *command) runEvent(ctx context.Context, g *guard, e *listedEvent, msg *m
 		case errors.As(d.refusal, &overwrite):
 			bar.end()
 			c.printf("%v.\n", overwrite)
-			if err := c.confirmDiscard("Overwrite those columns, in every such row?"); err != nil {
+			if err := c.confirmDiscard(ctx, "Overwrite those columns, in every such row?"); err != nil {
 				g.isUnsafe = true
 				return err
 			}
@@ -103,6 +107,10 @@ func (c *command) runEvent(ctx context.Context, g *guard, e *listedEvent, msg *m
 			return d.refusal
 		case d.err != nil && ctx.Err() != nil:
 			return ctx.Err()
+		case errors.Is(d.err, errNotDelivered) && !e.hadClaim && wait.IsClosed(attempt.Acked()):
+			// A filter must have dropped the event the first time too.
+			c.filtered++
+			return nil
 		default:
 			return d.err
 		}
@@ -118,6 +126,9 @@ type delivery struct {
 
 	// refusal is set once the replay has stopped the delivery. The handler can't swallow it.
 	refusal error
+
+	// role is the database role that the event began with.
+	role string
 
 	hasMessages atomic.Bool
 	err         error
@@ -136,8 +147,9 @@ func (d *delivery) Handle(ctx context.Context, raw any, handle func() error) err
 	err := tx.scan(ctx, `with claim as (update {schema}idempotency_claim set topic = $4, fingerprint = coalesce(nullif($5::bytea, ''), fingerprint)
 			where subscriber_id = (select $2::text) and event_id = $3 and topic = '`+pause.ReplayTopic+`' returning 1)
 		select exists (select from claim) and exists (select from {schema}idempotency_replay where id = $1 and state = 'undone' for key share),
-			coalesce((select id from {schema}idempotency_replay_copy where replay_id = $1 order by id desc limit 1), 0)
-		from `+startCopy, []any{d.record.ID, d.subscriberID, d.event.id, d.handler.Topic, d.event.fingerprint}, &isReady, &lastCopy)
+			coalesce((select id from {schema}idempotency_replay_copy where replay_id = $1 order by id desc limit 1), 0),
+			current_setting('role')
+		from `+startCopy, []any{d.record.ID, d.subscriberID, d.event.id, d.handler.Topic, d.event.fingerprint}, &isReady, &lastCopy, &d.role)
 	if err != nil {
 		return err
 	}
@@ -203,6 +215,11 @@ func (d *delivery) Respond(
 		return tx.exec(ctx, `insert into {schema}idempotency_replay_copy (replay_id, source, part, old_row, new_row) values ($1, $2, $3, $4, $5)`,
 			d.record.ID, callSource, id, string(saved), string(request))
 	})
+}
+
+// MayFail implements [rerun.Event]. Only a rebuild includes events that failed the first time.
+func (d *delivery) MayFail() bool {
+	return d.record.IsRebuild
 }
 
 // DropMessages implements [rerun.Event].

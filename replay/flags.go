@@ -19,7 +19,8 @@ const usage = `Usage:
   replay SUBSCRIBER --put-back             give up an unfinished replay
 
 Name each table that the handler writes to, repeating the flags as needed:
-  --table TABLE       remove the rows whose event_id column names one of the events
+  --table TABLE       remove the rows whose event_id column names one of the events. Don't use it
+                      for a table whose event_id gets updated
   --overwrites TABLE  the handler updates the table, and running an event again does no harm
   --undo-sql FILE     SQL that reverses other writes, such as increments. It runs first, and finds
                       the events in removed_claim and each TABLE's rows in removed_TABLE

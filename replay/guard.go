@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
@@ -18,13 +19,15 @@ var errProbed = errors.New("the probe is over")
 
 // guard keeps an event from committing if it repeats work that the undo has left in place.
 type guard struct {
+	// tables says how to find one event's rows.
 	tables []tablePreview
 
 	// checked lists the tables in which the guard looks at each change.
 	checked []string
 
-	// ownWriters has the transactions in which the handler first processed the events.
-	ownWriters map[uint32]bool
+	// ownWriters has the transactions in which the handler first processed its events, and
+	// foreignWriters has those of the replayed events that have written to other code's rows.
+	ownWriters, foreignWriters map[uint32]bool
 
 	// probed has the columns that an event has proved safe to write twice, and accepted has those that
 	// the user allows to be overwritten.
@@ -41,7 +44,6 @@ type column struct {
 
 // change is a row of the copy.
 type change struct {
-	ID      int64
 	Source  string
 	Rows    int // 1 for an insert, and -1 for a delete
 	Writer  uint32
@@ -62,7 +64,7 @@ func (e *overwriteError) Error() string {
 		}
 		what = "changes " + strings.Join(columns, ", and ")
 	}
-	return fmt.Sprintf("A row in %s was last written by other code, or in a savepoint. The replay %s", e.Source, what)
+	return fmt.Sprintf("A row in %s was written by other code, or in a savepoint. The replay %s", e.Source, what)
 }
 
 func (ch change) columns() []column {
@@ -79,21 +81,21 @@ func (ch change) columns() []column {
 
 func (c *command) newGuard(ctx context.Context) (*guard, error) {
 	g := &guard{
-		checked:    without(c.record.Overwrites, c.record.AddsTo, c.record.UndoTables),
-		ownWriters: make(map[uint32]bool),
-		probed:     make(map[column]bool),
-		accepted:   make(map[column]bool),
+		checked:        c.record.checked(),
+		ownWriters:     make(map[uint32]bool),
+		foreignWriters: make(map[uint32]bool),
+		probed:         make(map[column]bool),
+		accepted:       make(map[column]bool),
 	}
 
 	return g, c.db.transact(ctx, func(tx txn) error {
-		if !c.record.IsRebuild {
-			g.checked = union(g.checked, without(c.record.Tables, c.record.AddsTo, c.record.UndoTables))
-		}
-
 		for _, name := range c.record.Tables {
 			match, err := c.matchOf(ctx, tx, name)
 			if err != nil {
 				return err
+			}
+			if c.record.IsRebuild {
+				match = "t.xmin = pg_current_xact_id()::xid"
 			}
 			g.tables = append(g.tables, tablePreview{name: name, match: match})
 		}
@@ -103,7 +105,7 @@ func (c *command) newGuard(ctx context.Context) (*guard, error) {
 			err := row.Scan(&writer)
 			g.ownWriters[writer] = true
 			return err
-		}, tx.fill(`select writer::text from (`+ownWriters+`) own`), c.subscriberID)
+		}, tx.fill(`select writer::text from (`+allOwnWriters+`) own`), c.subscriberID)
 	})
 }
 
@@ -117,13 +119,18 @@ func (g *guard) accept(overwrite *overwriteError) {
 func (d *delivery) check(ctx context.Context, tx txn, lastCopy int64, handle func() error) error {
 	g := d.guard
 
-	written, changes, err := d.readWrites(ctx, tx, lastCopy)
+	written, writer, err := d.readLocks(ctx, tx)
 	if err != nil {
 		return err
 	}
 	if unnamed := without(written, d.record.written()); len(unnamed) > 0 {
 		g.isUnsafe = true
 		return d.refuse(unnamedTablesError(unnamed))
+	}
+
+	changes, err := d.readChanges(ctx, tx, lastCopy)
+	if err != nil {
+		return err
 	}
 
 	var suspects []column
@@ -135,19 +142,24 @@ func (d *delivery) check(ctx context.Context, tx txn, lastCopy int64, handle fun
 		if slices.Contains(d.record.Tables, ch.Source) {
 			if _, isMoved := ch.Changes["event_id"]; isMoved {
 				g.isUnsafe = true
-				return d.refuse(fmt.Errorf("the handler changes the event_id of rows in %s, so removing them loses earlier events' work; "+
-					"use --overwrites or --undo-sql instead of --table, or --rebuild", ch.Source))
+				return d.refuse(lastWriterError(ch.Source))
 			}
 			if !predatesUndo {
 				continue
 			}
 		}
 
+		// A row stays other code's after an event has written to it.
+		isForeign := g.foreignWriters[ch.Writer] || predatesUndo && !g.ownWriters[ch.Writer]
+		if isForeign && !d.record.DiscardsChanges {
+			g.foreignWriters[writer] = true
+		}
+
 		for _, col := range ch.columns() {
 			if !g.probed[col] {
 				suspects = append(suspects, col)
 			}
-			if predatesUndo && !g.ownWriters[ch.Writer] && !g.accepted[col] && !d.record.DiscardsChanges {
+			if isForeign && !g.accepted[col] && !d.record.DiscardsChanges {
 				overwrite = &overwriteError{ch}
 			}
 		}
@@ -162,15 +174,25 @@ func (d *delivery) check(ctx context.Context, tx txn, lastCopy int64, handle fun
 	return nil
 }
 
-// readWrites returns the tables that the event has written to, and its changes after the copy's row
-// lastCopy. The subqueries let PostgreSQL keep one plan, and the upper bound makes that use the index.
-func (d *delivery) readWrites(ctx context.Context, tx txn, lastCopy int64) (written []string, changes []change, err error) {
-	err = tx.scan(ctx, `select to_json(array(`+lockedTables+`)), (select coalesce(json_agg(c), '[]') from (
-			select id, source, (new_row is not null)::int - (old_row is not null)::int as rows, writer::text::bigint, changes
-			from {schema}idempotency_replay_copy where replay_id = (select $1::bigint) and source = any((select $3::text[])::text[])
-				and id > (select $2::bigint) and id < (select 9223372036854775807) order by id
-		) c)`, tables.Portable([]any{d.record.ID, lastCopy, d.guard.checked}), jsonColumn{&written}, jsonColumn{&changes})
-	return written, changes, err
+// readLocks returns the tables that the event has written to, and its transaction. It also switches back
+// from any role that the handler has set, which couldn't read the copy.
+func (d *delivery) readLocks(ctx context.Context, tx txn) (written []string, writer uint32, err error) {
+	err = tx.scan(ctx, `select to_json(array(`+lockedTables+`)), to_json(pg_current_xact_id()::xid::text::bigint)
+		from set_config('role', (select $1::text), true)`, []any{d.role}, jsonColumn{&written}, jsonColumn{&writer})
+	return written, writer, err
+}
+
+// readChanges returns the event's changes after the copy's row lastCopy. The subqueries let PostgreSQL
+// keep one plan, and the upper bound makes that plan use the index.
+func (d *delivery) readChanges(ctx context.Context, tx txn, lastCopy int64) ([]change, error) {
+	if len(d.guard.checked) == 0 {
+		return nil, nil
+	}
+
+	return list[change](ctx, tx, `select source, (new_row is not null)::int - (old_row is not null)::int as rows, writer::text::bigint, changes
+		from {schema}idempotency_replay_copy where replay_id = (select $1::bigint) and source = any((select $3::text[])::text[])
+			and id > (select $2::bigint) and id < (select 9223372036854775807) order by id`,
+		tables.Portable([]any{d.record.ID, lastCopy, d.guard.checked})...)
 }
 
 // probe tests whether writing the suspects twice does harm, by running the handler again on top of
@@ -178,11 +200,12 @@ func (d *delivery) readWrites(ctx context.Context, tx txn, lastCopy int64) (writ
 func (d *delivery) probe(ctx context.Context, tx txn, suspects []column, handle func() error) error {
 	stopped := d.refuse(errProbed)
 
-	// An error shows that the handler or a constraint doesn't let the event be applied twice.
-	changes, _ := d.repeat(ctx, tx, handle)
-	if err := ctx.Err(); err != nil {
-		d.refusal = nil
-		return err
+	changes, err := d.repeat(ctx, tx, handle)
+	if err != nil {
+		d.guard.isUnsafe = true
+		d.refusal = fmt.Errorf("can't check that writing to %s twice does no harm, because the event's second run failed; "+
+			"reverse the first runs with --undo-sql, or add --adds-to %[1]s if you're sure: %w", suspects[0].table, err)
+		return stopped
 	}
 
 	grown := make(map[column]int)
@@ -190,10 +213,8 @@ func (d *delivery) probe(ctx context.Context, tx txn, suspects []column, handle 
 		if !slices.Contains(d.record.Tables, ch.Source) {
 			grown[column{table: ch.Source}] += ch.Rows
 		}
-
-		// Text that differs is usually a time or a random ID.
 		for name, values := range ch.Changes {
-			if values[1][0] != '"' {
+			if !isClockReading(values) {
 				grown[column{ch.Source, name}]++
 			}
 		}
@@ -216,17 +237,30 @@ func (d *delivery) probe(ctx context.Context, tx txn, suspects []column, handle 
 	return stopped
 }
 
+// isClockReading reports whether a column's two values are times that are moments apart.
+func isClockReading(values [2]json.RawMessage) bool {
+	const layout = `"2006-01-02T15:04:05`
+
+	var times [2]time.Time
+	for i, value := range values {
+		var err error
+		if times[i], err = time.Parse(layout, string(value[:min(len(value), len(layout))])); err != nil {
+			return false
+		}
+	}
+	return times[1].Sub(times[0]).Abs() < 30*time.Second
+}
+
 // repeat removes the event's rows as the undo would, runs the handler again, and returns its changes.
 func (d *delivery) repeat(ctx context.Context, tx txn, handle func() error) ([]change, error) {
-	if !d.record.IsRebuild {
-		var counts []int64
-		if err := tx.scan(ctx, deletion(d.guard.tables, "select "+literal(d.event.id)+" as event_id"), nil, jsonColumn{&counts}); err != nil {
-			return nil, err
-		}
+	var counts []int64
+	err := tx.scan(ctx, deletion(d.guard.tables, "select "+literal(d.event.id)+" as event_id"), nil, jsonColumn{&counts})
+	if err != nil {
+		return nil, err
 	}
 
 	var lastCopy int64
-	err := tx.scan(ctx, `select max(id) from {schema}idempotency_replay_copy where replay_id = $1`, []any{d.record.ID}, &lastCopy)
+	err = tx.scan(ctx, `select max(id) from {schema}idempotency_replay_copy where replay_id = $1`, []any{d.record.ID}, &lastCopy)
 	if err != nil {
 		return nil, err
 	}
@@ -234,6 +268,8 @@ func (d *delivery) repeat(ctx context.Context, tx txn, handle func() error) ([]c
 		return nil, err
 	}
 
-	_, changes, err := d.readWrites(ctx, tx, lastCopy)
-	return changes, err
+	if _, _, err := d.readLocks(ctx, tx); err != nil {
+		return nil, err
+	}
+	return d.readChanges(ctx, tx, lastCopy)
 }

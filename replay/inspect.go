@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 )
 
 // This file finds out who wrote which rows. PostgreSQL stamps each row with the transaction that last
@@ -26,6 +27,11 @@ const (
 	ownWriters = `select e.writer from {schema}idempotency_replay r join {schema}idempotency_replay_event e on e.replay_id = r.id
 			where r.subscriber_id = $1 and e.writer is not null
 		union all select (plan ->> 'writer')::xid from {schema}idempotency_replay where subscriber_id = $1`
+
+	// allOwnWriters adds the transactions of the handler's latest other events.
+	allOwnWriters = ownWriters + ` union all select writer from (
+			select xmin as writer, claimed_at from {schema}idempotency_claim where subscriber_id = $1 order by claimed_at desc limit 1000000
+		) latest group by writer having min(claimed_at) = max(claimed_at)`
 )
 
 // inspect saves the list of events, and describes their rows. It fails if another handler has written
@@ -63,6 +69,12 @@ func (c *command) inspectTable(ctx context.Context, tx txn, t *tablePreview, eve
 		return fmt.Errorf("find the events' rows in %s: %w", t.name, err)
 	}
 
+	if !c.record.IsRebuild && !slices.Contains(c.record.AddsTo, t.name) {
+		if err := c.checkInserted(ctx, tx, t); err != nil {
+			return err
+		}
+	}
+
 	changed := rows + ` and not exists (select from (` + ownWriters + `) own where own.writer = t.xmin)`
 	if events.unclaimed > 0 {
 		// Without their claims, the rows of older events can't be told from other code's.
@@ -91,6 +103,25 @@ func (c *command) inspectTable(ctx context.Context, tx txn, t *tablePreview, eve
 	return err
 }
 
+// checkInserted fails if an event has put its ID in an existing row. An upsert locks the row first, which
+// leaves its transaction in xmax. So does inserting a row that refers to it, which makes this check useless.
+func (c *command) checkInserted(ctx context.Context, tx txn, t *tablePreview) error {
+	var isUpserted bool
+	err := tx.scan(ctx, `select not exists (select from pg_constraint where confrelid = $2::text::regclass) and (select count(*) > 0`+
+		t.where(c.listedEvents())+` and t.xmax = t.xmin and (t.xmin, t.event_id::text collate "C") in (
+			select writer, event_id from {schema}idempotency_replay_event where replay_id = $1))`, []any{c.record.ID, t.name}, &isUpserted)
+
+	if err == nil && isUpserted {
+		return lastWriterError(t.name)
+	}
+	return err
+}
+
+func lastWriterError(table string) error {
+	return fmt.Errorf("the handler seems to put its event's ID in existing rows of %s, so removing them would lose earlier events' work; "+
+		"start again with --overwrites or --undo-sql instead of --table, or with --rebuild; if it doesn't, add --adds-to %[1]s", table)
+}
+
 // checkForgottenTables fails if some of the latest events have left rows that the undo doesn't cover.
 func (c *command) checkForgottenTables(ctx context.Context, tx txn, p *preview) error {
 	err := tx.exec(ctx, fmt.Sprintf(`create temporary table idempotency_sample on commit drop as
@@ -100,12 +131,9 @@ func (c *command) checkForgottenTables(ctx context.Context, tx txn, p *preview) 
 		return err
 	}
 
-	// A --table without any matching rows may have something else in its event_id column.
 	covered := union(c.record.Overwrites, c.record.AddsTo, c.record.UndoTables)
-	for _, t := range p.tables {
-		if t.rows > 0 {
-			covered = append(covered, t.name)
-		}
+	if c.record.IsRebuild {
+		covered = union(covered, c.record.Tables)
 	}
 
 	candidates, err := list[struct{ Name, Part string }](ctx, tx, `select name, part from (
@@ -122,13 +150,18 @@ func (c *command) checkForgottenTables(ctx context.Context, tx txn, p *preview) 
 	for _, table := range candidates {
 		var isWritten bool
 		query := `select count(*) > 0 from only ` + table.Part + ` t where t.xmin in (select writer from idempotency_sample)`
+
+		// The events may have updated older rows of a --table, but not if its event_id is no use.
+		if slices.ContainsFunc(p.tables, func(t tablePreview) bool { return t.name == table.Name && t.rows > 0 }) {
+			query += " and t.event_id is null"
+		}
 		if err := tx.scan(ctx, query, nil, &isWritten); err != nil {
 			return err
 		}
 
 		if isWritten && slices.Contains(c.record.Tables, table.Name) {
-			return fmt.Errorf("the events wrote to %s, but none of its rows has one of their IDs in event_id; "+
-				"reverse those writes with --undo-sql instead of --table", table.Name)
+			return fmt.Errorf("the events wrote rows of %s that don't have their IDs in event_id; "+
+				"reverse those writes with --undo-sql", table.Name)
 		}
 		if isWritten {
 			forgotten = append(forgotten, table.Name)
@@ -144,4 +177,36 @@ func (c *command) checkForgottenTables(ctx context.Context, tx txn, p *preview) 
 func unnamedTablesError(tables []string) error {
 	return fmt.Errorf("the handler also writes to %q; for each table, add --table if the handler inserts its rows, "+
 		"--overwrites if it updates them, or --undo-sql if it increments them", union(tables))
+}
+
+// checkUndoSQL fails if the user's SQL has reset a value that other code may have set. Subtracting from a
+// number keeps other code's changes.
+func (c *command) checkUndoSQL(ctx context.Context, tx txn) error {
+	if c.record.UndoSQL == "" || c.record.DiscardsChanges {
+		return nil
+	}
+
+	resets, err := texts(ctx, tx, `select left(source || ' ' || changes, 200) from {schema}idempotency_replay_copy c
+		where replay_id = $2 and writer <> pg_current_xact_id()::xid and jsonb_path_exists(changes, '$.*[0] ? (@.type() != "number")')
+			and not exists (select from (`+allOwnWriters+`) own where own.writer = c.writer) limit 3`, c.subscriberID, c.record.ID)
+	if err == nil && len(resets) > 0 {
+		return fmt.Errorf("--undo-sql changes rows that other code has written to, such as %s; "+
+			"leave them out, or add --discard-changes", strings.Join(resets, ", "))
+	}
+	return err
+}
+
+// findLeftovers lists some rows that the events wrote the first time, and that the replay hasn't touched.
+func (c *command) findLeftovers(ctx context.Context, tx txn) ([]string, error) {
+	var leftovers []string
+	for _, table := range c.record.checked() {
+		rows, err := texts(ctx, tx, `select left($3 || ' ' || to_json(t.*), 200) from `+table+` t where t.xmin in (
+			select e.writer from {schema}idempotency_replay r join {schema}idempotency_replay_event e on e.replay_id = r.id
+			where r.subscriber_id = $1 and e.event_id in (`+c.listedEvents()+`)) limit $2`, c.subscriberID, maxListed, table)
+		if err != nil {
+			return nil, err
+		}
+		leftovers = append(leftovers, rows...)
+	}
+	return leftovers, nil
 }

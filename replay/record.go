@@ -91,6 +91,14 @@ func (n notes) written() []string {
 	return union(n.Tables, n.Overwrites, n.AddsTo, n.UndoTables)
 }
 
+// checked lists the tables whose old rows neither the undo nor the user has accounted for.
+func (n notes) checked() []string {
+	if n.IsRebuild {
+		return without(n.Overwrites, n.Tables, n.AddsTo, n.UndoTables)
+	}
+	return without(union(n.Overwrites, n.Tables), n.AddsTo, n.UndoTables)
+}
+
 // load reads the database's unfinished replay, if it has one.
 func (c *command) load(ctx context.Context) error {
 	c.record = record{SubscriberID: c.subscriberID}

@@ -56,7 +56,8 @@ func IsRunning(ctx context.Context) bool {
 // continues where it left off, and --put-back restores the old rows and claims.
 //
 // The store's role must own the library's tables and those that the flags name, because the command
-// puts triggers on them while it works. Its pool needs at least two connections.
+// puts triggers on them while it works. It also needs BYPASSRLS if row-level security applies to it, and
+// at least two connections.
 func Run(
 	ctx context.Context, router *message.Router, args []string, stdin io.Reader, stdout io.Writer, opts ...Option,
 ) error {
@@ -83,8 +84,8 @@ type command struct {
 	handler *rerun.Handler
 
 	// These describe the events that this command has run.
-	hasDroppedMessages bool
-	finalFailures      int
+	hasDroppedMessages      bool
+	finalFailures, filtered int
 
 	// isContinuing is set if an earlier command did the undo.
 	isContinuing bool
@@ -147,9 +148,12 @@ func (c *command) startRouter(ctx context.Context, router *message.Router) (stop
 	case <-router.Running():
 	}
 
+	// Closing interrupts an event that's waiting. An error from it says nothing about the replay.
+	ctx, cancel := context.WithCancel(ctx)
+	context.AfterFunc(ctx, func() { _ = router.Close() })
+
 	return func() {
-		// No event is in progress, so an error says nothing about the replay.
-		_ = router.Close()
+		cancel()
 		<-stopped
 	}, nil
 }
@@ -233,11 +237,11 @@ func (c *command) begin(ctx context.Context) (*eventList, error) {
 
 	c.printPlan(events, preview, others)
 	if preview.changedRows > 0 {
-		if err := c.confirmDiscard("Discard the changes in those rows?"); err != nil {
+		if err := c.confirmDiscard(ctx, "Discard the changes in those rows?"); err != nil {
 			return nil, err
 		}
 	}
-	if !c.isConfirmed && !c.ask("Start the replay?") {
+	if !c.isConfirmed && !c.ask(ctx, "Start the replay?") {
 		return nil, errors.New("the replay wasn't confirmed; type yes, or add --yes")
 	}
 
@@ -277,7 +281,8 @@ func (c *command) stop(ctx context.Context, cause error) error {
 		case errors.Is(cause, errUnsafeStart):
 			err = c.putBack(ctx)
 		default:
-			return fmt.Errorf("%w\nThe handlers stay paused. Run the command again to continue, or add --put-back to give up", cause)
+			return fmt.Errorf("%w\nThe handlers stay paused. Run the command again to continue, or add --put-back to give up. "+
+				"To change --table or --undo-sql, put it back first", cause)
 		}
 	}
 
@@ -288,15 +293,15 @@ func (c *command) stop(ctx context.Context, cause error) error {
 }
 
 // confirmDiscard asks before other code's changes are lost. --yes isn't enough for that.
-func (c *command) confirmDiscard(question string) error {
-	if c.record.DiscardsChanges || !c.isConfirmed && c.ask(question) {
+func (c *command) confirmDiscard(ctx context.Context, question string) error {
+	if c.record.DiscardsChanges || !c.isConfirmed && c.ask(ctx, question) {
 		return nil
 	}
-	return errors.New("the replay would discard changes that other code has made; " +
-		"have the handler leave them alone, or save them and add --discard-changes")
+	return errors.New("the replay would overwrite rows that other code has written to; " +
+		"if the changes shown don't matter, or once you've saved them, add --discard-changes")
 }
 
-func (c *command) ask(question string) bool {
+func (c *command) ask(ctx context.Context, question string) bool {
 	c.printf("%s Type yes to continue: ", question)
 	if c.in == nil {
 		return false
@@ -305,7 +310,17 @@ func (c *command) ask(question string) bool {
 	if c.answers == nil {
 		c.answers = bufio.NewScanner(c.in)
 	}
-	return c.answers.Scan() && strings.EqualFold(strings.TrimSpace(c.answers.Text()), "yes")
+
+	// A read can't be interrupted, so it's abandoned instead.
+	isYes := make(chan bool, 1)
+	go func() { isYes <- c.answers.Scan() && strings.EqualFold(strings.TrimSpace(c.answers.Text()), "yes") }()
+
+	select {
+	case answer := <-isYes:
+		return answer
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // printf escapes what it prints, since event IDs and rows could otherwise control the terminal.

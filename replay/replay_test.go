@@ -54,10 +54,12 @@ func TestReplayEndsLikeARunWithoutTheBug(t *testing.T) {
 			}
 		},
 		"middleware": func(s *shop) {
-			s.addHandlers = func(router *message.Router, sub message.Subscriber) {
-				router.AddMiddleware(middleware.CorrelationID, middleware.Retry{MaxRetries: 1}.Middleware, middleware.Timeout(time.Minute))
-				router.AddConsumerHandler("label", "orders", sub, s.handle)
-			}
+			s.use(middleware.CorrelationID, middleware.Retry{MaxRetries: 1}.Middleware, middleware.Timeout(time.Minute))
+		},
+		"another role": func(s *shop) {
+			s.sql("grant usage on schema " + s.value("select current_schema()") + " to pg_monitor")
+			s.sql("grant all on label, item, customer, last_order to pg_monitor")
+			s.before = func(msg *message.Message) error { return s.exec(msg.Context(), "set local role pg_monitor") }
 		},
 		"simple protocol": func(s *shop) {
 			config := s.pool.Config()
@@ -148,13 +150,70 @@ func TestCanceledReplayContinues(t *testing.T) {
 	s.before = func(msg *message.Message) error {
 		if msg.UUID == "o-07" {
 			cancel()
+			return idempotency.Unavailable(errors.New("the rates service is down"))
 		}
 		return nil
 	}
 	_, err := s.run(ctx, nil, whole)
 	require.ErrorIs(t, err, context.Canceled)
 
+	s.before = nil
 	s.succeeds(whole)
+	s.requireRight()
+}
+
+func TestCancelingEndsTheQuestion(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+
+	ctx, cancel := context.WithCancel(t.Context())
+	silence := readerFunc(func([]byte) (int, error) {
+		cancel()
+		<-t.Context().Done()
+		return 0, io.EOF
+	})
+	_, err := s.run(ctx, silence, "--since SINCE"+allTables)
+
+	require.ErrorContains(t, err, "Nothing was changed")
+	require.Empty(t, s.pauses())
+}
+
+func TestReplaySurvivesALostConnection(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+
+	isCut := false
+	s.before = func(msg *message.Message) error {
+		if msg.UUID != "o-07" || isCut {
+			return nil
+		}
+		isCut = true
+		return s.exec(msg.Context(), "select pg_terminate_backend(pg_backend_pid())")
+	}
+	s.succeeds(whole)
+	s.requireRight()
+}
+
+func TestMiddlewareThatDropsEvents(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	filter := func(next message.HandlerFunc) message.HandlerFunc {
+		return func(msg *message.Message) ([]*message.Message, error) {
+			if msg.UUID == "o-07" {
+				return nil, nil
+			}
+			return next(msg)
+		}
+	}
+	s.use(filter)
+	s.incident()
+
+	s.use(middleware.InstantAck)
+	s.stops(rebuild, "leave out middleware")
+
+	s.use(filter)
+	require.Contains(t, s.succeeds(rebuild), "dropped 1 events")
+	s.archive = slices.Delete(s.archive, 7, 8)
 	s.requireRight()
 }
 
@@ -174,12 +233,9 @@ func TestLaterEventsDontOvertakeOneThatHasLeftTheHistory(t *testing.T) {
 func TestFailedEventIsntDeadLettered(t *testing.T) {
 	t.Parallel()
 	s := newShop(t).incident()
-	s.addHandlers = func(router *message.Router, sub message.Subscriber) {
-		poison, err := middleware.PoisonQueue(&s.published, "dead")
-		require.NoError(t, err)
-		router.AddMiddleware(poison)
-		router.AddConsumerHandler("label", "orders", sub, s.handle)
-	}
+	poison, err := middleware.PoisonQueue(&s.published, "dead")
+	require.NoError(t, err)
+	s.use(poison)
 
 	s.stopAt("o-07", whole)
 	require.Zero(t, s.published.Load())

@@ -37,8 +37,9 @@ func (c *command) printPlan(events *eventList, p *preview, others []string) {
 	if updated := union(c.record.Overwrites, c.record.AddsTo); len(updated) > 0 {
 		step("Let the events write to %s again, and keep a copy of what they change.", strings.Join(updated, ", "))
 	}
-	step("Publish no messages, run no AfterCommit callbacks, and give Call.Once its saved responses.")
-	step("Repeat anything else that the handler does, such as sending an email.")
+	step("Drop the messages that the handler returns or gives the outbox, and skip AfterCommit callbacks.")
+	step("Give Call.Once its saved responses.")
+	step("Repeat anything else that the handler does, such as sending an email or publishing directly.")
 
 	for _, t := range p.tables {
 		if t.changedRows > 0 {
@@ -54,14 +55,24 @@ func (c *command) printPlan(events *eventList, p *preview, others []string) {
 // finish records that every event has run, which only the database can say.
 func (c *command) finish(ctx context.Context) error {
 	return c.db.transact(ctx, func(tx txn) error {
-		var remaining int64
+		var remaining int
 		err := tx.scan(ctx, `select count(*) from {schema}idempotency_replay_event e where replay_id = $2 and `+isRemaining,
 			[]any{c.subscriberID, c.record.ID}, &remaining)
 		if err != nil {
 			return err
 		}
-		if remaining > 0 {
+		if remaining > c.filtered {
 			return fmt.Errorf("%d of the events have no claim yet", remaining)
+		}
+
+		emptied, err := texts(ctx, tx, `select source from {schema}idempotency_replay_copy where replay_id = $1 and source = any($2::text[])
+			group by source having bool_and(old_row is not null)`, c.record.ID, without(c.record.Tables, c.record.AddsTo))
+		if err != nil {
+			return err
+		}
+		if len(emptied) > 0 {
+			return fmt.Errorf("the events have inserted no rows in place of those that were removed from %s; "+
+				"if that's right, add --adds-to %[1]s", emptied[0])
 		}
 
 		if c.record.Overtaking, err = c.countOvertaking(ctx, tx); err != nil {
@@ -80,7 +91,7 @@ func (c *command) countOvertaking(ctx context.Context, tx txn) (n int64, err err
 	return n, err
 }
 
-// printResult describes a finished replay. It fails if the events' order is in doubt.
+// printResult describes a finished replay. It fails if the result is in doubt.
 func (c *command) printResult(ctx context.Context) error {
 	type tableResult struct {
 		Source                     string
@@ -93,6 +104,7 @@ func (c *command) printResult(ctx context.Context) error {
 
 	var results []tableResult
 	var calls []changedCall
+	var leftovers []string
 	copyOf := "from " + c.db.Tables.Schema + "idempotency_replay_copy where replay_id = " + strconv.FormatInt(c.record.ID, 10)
 	callsQuery := "select distinct part, old_row as saved, new_row as changed " + copyOf + " and source = '" + callSource + "'"
 
@@ -101,6 +113,9 @@ func (c *command) printResult(ctx context.Context) error {
 			count(*) filter (where old_row is null) as inserted, count(changes) as updated
 			`+copyOf+` and source <> $1 group by source order by source`, callSource)
 		if err != nil {
+			return err
+		}
+		if leftovers, err = c.findLeftovers(ctx, tx); err != nil {
 			return err
 		}
 		calls, err = list[changedCall](ctx, tx, `select *, count(*) over () as total from (`+callsQuery+`) calls order by part limit $1`, maxListed)
@@ -118,6 +133,9 @@ func (c *command) printResult(ctx context.Context) error {
 		c.printf("The handler's messages weren't published again. If the first ones were wrong, " +
 			"see docs/guides/recover.md#correct-other-services.\n")
 	}
+	if c.filtered > 0 {
+		c.printf("Other middleware dropped %d events that had no claim.\n", c.filtered)
+	}
 	if c.finalFailures > 0 {
 		c.printf("%d events failed for good, and ran their OnFinalFailure callbacks.\n", c.finalFailures)
 	}
@@ -131,6 +149,10 @@ func (c *command) printResult(ctx context.Context) error {
 	}
 	c.printf("To see the old and new rows, run: select * %s\n", copyOf)
 
+	if len(leftovers) > 0 {
+		return fmt.Errorf("the events didn't rewrite some rows that they wrote the first time, perhaps because the handler checks a version; "+
+			"if these are wrong, replay again with an --undo-sql that resets them:\n  %s", strings.Join(leftovers, "\n  "))
+	}
 	if c.record.Overtaking > 0 {
 		return fmt.Errorf("%d new events ran ahead of older ones, because someone resumed the handler; "+
 			"run the same command again to put them in order", c.record.Overtaking)

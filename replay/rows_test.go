@@ -60,8 +60,7 @@ func TestOverwritingOtherCodesChangeNeedsConsent(t *testing.T) {
 func TestAnotherHandlersWorkIsNeverDiscarded(t *testing.T) {
 	t.Parallel()
 	s := newShop(t).incident()
-	s.sql(`insert into idempotency_claim (subscriber_id, event_id, topic) values ('shipping.cancel', 'c', 't');
-		update item set sku = 'canceled' where event_id = 'o-05'`)
+	s.asAnotherHandler("update item set sku = 'canceled' where event_id = 'o-05'")
 
 	s.refuses(whole+" --discard-changes", "another handler, shipping.cancel")
 }
@@ -105,17 +104,24 @@ func TestWritesThatWouldCountTwiceAreRefused(t *testing.T) {
 			arguments + `, bump as (update log set n = n + 1 where event_id = 'o-00') insert into log select id, 0 from e`,
 			"--table log", "log.n again",
 		},
-		"other IDs": {arguments + "insert into log (event_id) select 'x' || id from e", "--table log", "none of its rows"},
+		"date": {arguments + "update plan set paid_until = paid_until + 1", "--overwrites plan", "plan.paid_until again"},
+		"hidden by an error": {
+			arguments + ", l as (insert into label (event_id) select id from e) update plan set paid_until = paid_until + 1",
+			"--overwrites plan --undo-sql FORGET", "second run failed",
+		},
+		"no ID":     {arguments + "insert into log select case when cents < 100 then id end from e", "--table log", "don't have their IDs"},
+		"other IDs": {arguments + "insert into log (event_id) select 'x' || id from e", "--table log", "don't have their IDs"},
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newShop(t)
-			s.sql("create table log (event_id text, n int)")
+			s.sql("create table log (event_id text, n int); create table plan as select date '2027-01-01' as paid_until")
 			s.statement = test.statement
 			log := s.incident().table("log")
 
-			s.refuses("--since SINCE --yes --discard-changes "+test.flags, test.want)
+			flags := strings.Replace(test.flags, "FORGET", s.file("delete from label using removed_claim r where r.event_id = label.event_id"), 1)
+			s.refuses("--since SINCE --yes --discard-changes "+flags, test.want)
 			require.Equal(t, log, s.table("log"))
 		})
 	}
@@ -129,9 +135,95 @@ func TestLastWritersEventIDIsRefused(t *testing.T) {
 		on conflict (customer) do update set event_id = excluded.event_id, cents = total.cents + excluded.cents`
 	before := s.incident().table("total")
 
-	s.stops("--since SINCE --yes --table total", "changes the event_id")
+	s.refuses("--since SINCE --yes --table total", "lose earlier events' work")
+
+	// With a foreign key, only the events themselves can show it.
+	s.sql("create table note (customer int references total)")
+	s.stops("--since SINCE --yes --table total", "lose earlier events' work")
+	s.succeeds("--put-back")
+
+	s.statement = arguments + "update total t set event_id = id, cents = t.cents + e.cents from e where t.customer = e.customer"
+	s.stops("--since SINCE --yes --table total", "inserted no rows")
 	s.succeeds("--put-back")
 	require.Equal(t, before, s.table("total"))
+}
+
+func TestRebuildRefusesAnOverwrittenCounter(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+
+	s.refuses("--rebuild --yes --table label --table item --table last_order --overwrites customer", "customer.cents again")
+}
+
+func TestTimeOfTheLastWriteIsNoCounter(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.sql("create table seen as select now() as at")
+	s.statement = arguments + "update seen set at = clock_timestamp()"
+
+	s.incident().succeeds("--since SINCE --yes --overwrites seen")
+}
+
+func TestRowsThatTheEventsDontRewriteAreReported(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.sql("create table latest (customer int primary key, version text, cents int)")
+	s.statement = arguments + `insert into latest select customer, id, cents from e
+		on conflict (customer) do update set version = excluded.version, cents = excluded.cents where latest.version < excluded.version`
+	s.incident()
+
+	// The second replay has to remember who wrote the rows before the first.
+	for range 2 {
+		_, err := s.run(t.Context(), nil, "--since SINCE --yes --overwrites latest")
+		require.ErrorContains(t, err, `"version":"o-11"`)
+		require.Empty(t, s.pauses())
+	}
+	s.succeeds("--since SINCE --yes --undo-sql " + s.file("update latest set version = ''"))
+}
+
+func TestHarmlessWriteDoesntHideOtherCodesChange(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.sql("create table shipment as select 'new' as status")
+	s.statement = arguments + "update shipment set status = case when e.customer = 0 then 'labeled' else status end from e"
+	s.incident().asAnotherHandler("update shipment set status = 'canceled'")
+
+	s.stops("--since SINCE --yes --overwrites shipment", "--discard-changes")
+	require.Equal(t, "(canceled)", s.table("shipment"))
+}
+
+func TestUndoSQLNeedsConsentToResetOtherCodesValue(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+	s.asAnotherHandler("update last_order set note = 'refunded'; update customer set cents = cents - 1")
+	const flags = "--since SINCE --yes --table label --table item --undo-sql "
+
+	s.refuses(flags+s.file(resetCustomers+"; update last_order set note = null"), "refunded")
+	s.succeeds(flags + s.file(resetCustomers+"; update last_order set cents = 0"))
+	require.Equal(t, "(0,35) (1,41)", s.table("customer"))
+}
+
+func TestHandlersOlderRowsArentOtherCodes(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.receive(3)
+	s.since = s.now()
+	s.statement = strings.Replace(createLabel, "do update set cents = $3::int)", "do nothing)", 1)
+	s.receive(3)
+
+	s.statement = createLabel
+	s.succeeds(whole)
+	s.requireRight()
+}
+
+func TestDeleteTriggersWritesAreRefused(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+	s.sql(`create table void_request (event_id text);
+		create function void() returns trigger language plpgsql as $$ begin insert into void_request values (old.event_id); return null; end $$;
+		create trigger void after delete on label for each row execute function void()`)
+
+	s.refuses(whole, "would change 9 other rows")
 }
 
 func TestTableThatALaterEventWritesCanBeAdded(t *testing.T) {
@@ -183,7 +275,7 @@ func TestPutBackRestoresRowsAndClaimsExactly(t *testing.T) {
 
 	for name, line := range map[string]string{
 		"since":   whole,
-		"rebuild": "--rebuild --yes --table label --table item --table customer --table last_order",
+		"rebuild": rebuild,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -223,10 +315,19 @@ func TestTablesThatTriggersMaintain(t *testing.T) {
 func TestPutBackKeepsOtherCodesChanges(t *testing.T) {
 	t.Parallel()
 	s := newShop(t).incident()
-	s.stopAt("o-07", whole)
-	s.sql("update last_order set note = 'call first' where customer = 0")
+	rows := s.exactRows()
+	s.stopAt("o-05", whole)
+	s.sql("update last_order set note = 'call first'")
+	s.stopAt("o-07", "--discard-changes")
 
 	s.refuses("--put-back", "other code has changed rows")
+
+	s.sql("create table complaint (label_id bigint references label on delete cascade); insert into complaint select max(id) from label")
+	s.refuses("--put-back --discard-changes", "refer to rows that the replay wrote")
+
+	s.sql("delete from complaint")
+	s.succeeds("--put-back --discard-changes")
+	require.Equal(t, rows, s.exactRows())
 }
 
 func TestUndoSQLRemovesRowsWithoutEventIDs(t *testing.T) {
@@ -242,7 +343,6 @@ func TestUndoSQLRemovesRowsWithoutEventIDs(t *testing.T) {
 func TestRebuild(t *testing.T) {
 	t.Parallel()
 	s := newShop(t).incident()
-	const line = "--rebuild --yes --table label --table item --table customer --table last_order"
 	want := s.archive
 
 	s.sql(`delete from idempotency_claim where event_id < 'o-02';
@@ -250,11 +350,11 @@ func TestRebuild(t *testing.T) {
 	s.cli("skip " + handler + " skipped")
 	s.archive = append([]*message.Message{newOrder("dead", order{}), newOrder("skipped", order{}), newOrder("", order{})}, want...)
 
-	s.stopAt("o-07", line)
+	s.stopAt("o-07", rebuild)
 	s.refuses("--put-back", "can only be finished")
-	s.succeeds(line)
+	s.succeeds(rebuild)
 
-	out := s.succeeds(line)
+	out := s.succeeds(rebuild)
 	require.Contains(t, out, "Leave out 1 records")
 	s.archive = want
 	s.requireRight()

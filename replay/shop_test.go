@@ -56,6 +56,7 @@ const (
 	// allTables are the flags that createLabel needs.
 	allTables = " --table label --table item --overwrites last_order --undo-sql RESET"
 	whole     = "--since SINCE --yes" + allTables
+	rebuild   = "--rebuild --yes --table label --table item --table customer --table last_order"
 )
 
 type order struct{ Customer, Cents int }
@@ -193,6 +194,18 @@ func (s *shop) router(sub message.Subscriber) (_ *message.Router, shutDown func(
 		router.AddConsumerHandler("label", "orders", sub, s.handle)
 	}
 	return router, shutDown
+}
+
+func (s *shop) use(middleware ...message.HandlerMiddleware) {
+	s.addHandlers = func(router *message.Router, sub message.Subscriber) {
+		router.AddMiddleware(middleware...)
+		router.AddConsumerHandler("label", "orders", sub, s.handle)
+	}
+}
+
+// asAnotherHandler runs a statement in the transaction of another handler's event.
+func (s *shop) asAnotherHandler(statement string) {
+	s.sql("insert into idempotency_claim (subscriber_id, event_id, topic) values ('shipping.cancel', 'c', 't'); " + statement)
 }
 
 func (s *shop) handle(msg *message.Message) error {

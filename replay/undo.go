@@ -24,10 +24,10 @@ const (
 	lockedTables = `select ` + rootName + ` from pg_locks l join pg_class c on c.oid = l.relation
 		where l.pid = pg_backend_pid() and l.mode in ('RowExclusiveLock', 'AccessExclusiveLock') and ` + isUserTable
 
-	// changeCounts has the number of rows that this session has updated or deleted in each table.
+	// changeCounts has the number of rows that this session has written in each table.
 	changeCounts = `select coalesce(json_object_agg(name, n), '{}') from (
-		select ` + rootName + ` as name, sum(n_tup_del + n_tup_upd) as n from pg_stat_xact_user_tables s join pg_class c on c.oid = s.relid
-		where n_tup_del + n_tup_upd > 0 and ` + isUserTable + ` group by 1) counts`
+		select ` + rootName + ` as name, sum(n_tup_ins + n_tup_upd + n_tup_del) as n from pg_stat_xact_user_tables s join pg_class c on c.oid = s.relid
+		where n_tup_ins + n_tup_upd + n_tup_del > 0 and ` + isUserTable + ` group by 1) counts`
 )
 
 var errRehearsed = errors.New("the rehearsal is over")
@@ -107,6 +107,9 @@ func (c *command) undo(ctx context.Context, events *eventList, shown *preview) e
 		}
 		if uncopied := without(written, c.record.written()); len(uncopied) > 0 {
 			return fmt.Errorf("--undo-sql now writes to %q too; run the command again", uncopied)
+		}
+		if err := c.checkUndoSQL(ctx, tx); err != nil {
+			return err
 		}
 		if err := c.removeRows(ctx, tx, p); err != nil {
 			return err
@@ -241,16 +244,10 @@ func (c *command) runUndoSQL(ctx context.Context, tx txn, p *preview) ([]string,
 
 // removeRows deletes the events' rows, and fails if that affects any others.
 func (c *command) removeRows(ctx context.Context, tx txn, p *preview) error {
-	var before, after map[string]int64
-	if err := tx.scan(ctx, changeCounts, nil, jsonColumn{&before}); err != nil {
-		return err
-	}
-
 	var removed []int64
-	err := tx.scan(ctx, deletion(p.tables, c.listedEvents()), nil, jsonColumn{&removed})
-	if err == nil {
-		err = tx.exec(ctx, `set constraints all immediate`)
-	}
+	counts, err := countWrites(ctx, tx, func() error {
+		return tx.scan(ctx, deletion(p.tables, c.listedEvents()), nil, jsonColumn{&removed})
+	})
 	if sqlstate.Of(err) == foreignKeyViolation {
 		return fmt.Errorf("other rows refer to the ones to remove; %s: %w", referencedAdvice, err)
 	}
@@ -258,19 +255,36 @@ func (c *command) removeRows(ctx context.Context, tx txn, p *preview) error {
 		return err
 	}
 
-	if err := tx.scan(ctx, changeCounts, nil, jsonColumn{&after}); err != nil {
-		return err
-	}
 	for i, t := range p.tables {
-		before[t.name] += removed[i]
+		counts[t.name] -= removed[i]
 	}
-	for table, n := range after {
-		if n > before[table] && !slices.Contains(c.record.AddsTo, table) {
-			return fmt.Errorf("removing the rows would change %d other rows in %s, through a foreign key or a trigger; %s",
-				n-before[table], table, referencedAdvice)
+	for table, n := range counts {
+		if n > 0 && !slices.Contains(c.record.AddsTo, table) {
+			return fmt.Errorf("removing the rows would change %d other rows in %s, through a foreign key or a trigger; "+
+				"if that does no harm, add --adds-to %[2]s; %s", n, table, referencedAdvice)
 		}
 	}
 	return nil
+}
+
+// countWrites returns how many rows write changes in each table, including through deferred constraints.
+func countWrites(ctx context.Context, tx txn, write func() error) (map[string]int64, error) {
+	var before, after map[string]int64
+	if err := tx.scan(ctx, changeCounts, nil, jsonColumn{&before}); err != nil {
+		return nil, err
+	}
+	if err := write(); err != nil {
+		return nil, err
+	}
+	if err := tx.exec(ctx, `set constraints all immediate`); err != nil {
+		return nil, err
+	}
+
+	err := tx.scan(ctx, changeCounts, nil, jsonColumn{&after})
+	for table := range after {
+		after[table] -= before[table]
+	}
+	return after, err
 }
 
 const referencedAdvice = "if the handler wrote those too, add their --table or reverse them in --undo-sql; " +

@@ -8,6 +8,11 @@ import (
 
 // processReplayed reports the result to the replay, since outer middleware would dead-letter an error.
 func (d *delivery) processReplayed() {
+	// The replay takes an ack for the end of the delivery, so it's no longer listening.
+	if d.arrival.IsAcked() {
+		return
+	}
+
 	// A batch handler gets its events one by one, which is no mistake here.
 	d.arrival.HasTriedBatch.Store(true)
 

@@ -53,6 +53,9 @@ type Event interface {
 	// two requests.
 	Respond(ctx context.Context, name, key string, request []byte, isSame func(a, b []byte) bool) ([]byte, error)
 
+	// MayFail reports whether the handler's OnFinalFailure callbacks may close the event.
+	MayFail() bool
+
 	// DropMessages records that the handler has published or returned messages. It's safe for
 	// concurrent use.
 	DropMessages()
