@@ -108,8 +108,8 @@ func (c *command) inspectTable(ctx context.Context, tx txn, t *tablePreview, eve
 func (c *command) checkInserted(ctx context.Context, tx txn, t *tablePreview) error {
 	var isUpserted bool
 	err := tx.scan(ctx, `select not exists (select from pg_constraint where confrelid = $2::text::regclass) and (select count(*) > 0`+
-		t.where(c.listedEvents())+` and t.xmax = t.xmin and (t.xmin, t.event_id::text collate "C") in (
-			select writer, event_id from {schema}idempotency_replay_event where replay_id = $1))`, []any{c.record.ID, t.name}, &isUpserted)
+		t.where(c.listedEvents())+` and t.xmax = t.xmin and exists (select from {schema}idempotency_replay_event e
+			where e.replay_id = $1 and e.event_id = t.event_id::text collate "C" and e.writer = t.xmin))`, []any{c.record.ID, t.name}, &isUpserted)
 
 	if err == nil && isUpserted {
 		return lastWriterError(t.name)
