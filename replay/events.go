@@ -111,10 +111,23 @@ func (c *command) runEvent(ctx context.Context, g *guard, e *listedEvent, msg *m
 			// A filter must have dropped the event the first time too.
 			c.filtered++
 			return nil
+		case d.isDuplicate:
+			if isFreed, err := c.freeClaim(ctx, e.id); !isFreed {
+				return err
+			}
 		default:
 			return d.err
 		}
 	}
+}
+
+// freeClaim deletes an event's claim if it's a stray one.
+func (c *command) freeClaim(ctx context.Context, eventID string) (isFreed bool, err error) {
+	err = c.db.transact(ctx, func(tx txn) error {
+		return tx.scan(ctx, `with freed as (delete from {schema}idempotency_claim c where subscriber_id = $1 and event_id = $2 and `+isStray+`
+			returning 1) select exists (select from freed)`, []any{c.subscriberID, eventID}, &isFreed)
+	})
+	return isFreed && err == nil, err
 }
 
 // delivery supervises one delivery of an event. It implements [rerun.Event].
@@ -131,6 +144,7 @@ type delivery struct {
 	role string
 
 	hasMessages atomic.Bool
+	isDuplicate bool
 	err         error
 }
 
@@ -237,7 +251,7 @@ func (d *delivery) End(eventID string, outcome event.Outcome, err error) {
 		d.finalFailures++
 		d.err = nil
 	case outcome == event.Processed || outcome == event.Duplicate:
-		d.err = nil
+		d.isDuplicate, d.err = outcome == event.Duplicate, nil
 	default:
 		d.err = errors.New("the event was nacked")
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/replay"
 )
@@ -226,6 +227,21 @@ func TestLaterEventsDontOvertakeOneThatHasLeftTheHistory(t *testing.T) {
 	s.refuses("", `no longer has 1 of the 5 events, such as "o-07"`)
 
 	s.cli("skip " + handler + " o-07")
+	s.succeeds("")
+	s.requireRight()
+}
+
+func TestDiscardingAConflictDoesntSkipTheUndoneEvent(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.addHandlers = func(router *message.Router, sub message.Subscriber) {
+		router.AddConsumerHandler("label", "orders", parking.Wrap(sub, parking.WithoutOrder()), s.handle)
+	}
+	s.incident().deliver(newOrder("o-07", order{Cents: 999}))
+
+	s.stopAt("o-05", whole)
+	s.cli("discard-parked " + handler + " o-07")
+
 	s.succeeds("")
 	s.requireRight()
 }

@@ -33,8 +33,14 @@ const (
 	// services may have acted on a final failure, so it stands unless its rows have to be rebuilt.
 	isChosen = isProcessed + ` and ($3 or not ` + isFinalFailure + `)`
 
+	// isStray is true if the claim c of an undone event is from discarding a parked copy or conflict, which
+	// would have left the real claim alone. Only a skip leaves the event out.
+	isStray = `starts_with(c.topic, '` + event.DiscardedPrefix + `') and not exists (select from {schema}idempotency_change a
+		where a.event_id = c.event_id and a.subscriber_id = c.subscriber_id and a.action = 'skip' and a.changed_at >= c.claimed_at)`
+
 	// isRemaining is true if the row e of idempotency_replay_event has yet to run for the handler $1.
-	isRemaining = `not exists (select from {schema}idempotency_claim c where c.subscriber_id = $1 and c.event_id = e.event_id)`
+	isRemaining = `not exists (select from {schema}idempotency_claim c where c.subscriber_id = $1 and c.event_id = e.event_id
+		and not (` + isStray + `))`
 )
 
 // eventList holds the events that a replay has to run.
@@ -253,8 +259,8 @@ func (c *command) search(ctx context.Context, events *eventList, onUnlisted func
 
 	for _, e := range events.byID {
 		if !e.isFound {
-			return fmt.Errorf("the topic %s no longer has %d of the %d events, such as %q, or middleware changes their IDs or "+
-				"payloads; see docs/guides/recover.md for other repairs",
+			return fmt.Errorf("the topic %s no longer has %d of the %d events, such as %q, or they were changed on their way "+
+				"to the handler; see docs/guides/recover.md for other repairs",
 				c.handler.Topic, len(events.byID)-len(events.inOrder), len(events.byID), e.id)
 		}
 	}
