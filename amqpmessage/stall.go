@@ -6,6 +6,8 @@ import (
 	"time"
 
 	amqp091 "github.com/rabbitmq/amqp091-go"
+
+	"github.com/watermill-idempotency/idempotency/internal/contract"
 )
 
 const (
@@ -27,6 +29,10 @@ const (
 // If messages are waiting for an unavailable shard, prefetching more can reach those for healthy
 // shards. Any other stall can only be logged.
 func (s *subscription) handleStall(ctx context.Context, c *consumer, deliveries <-chan amqp091.Delivery) {
+	if contract.IsPaused(ctx) {
+		return
+	}
+
 	shardWaiters := int(s.shardWaiters.Load())
 	if shardWaiters > 0 {
 		extended := c.extendPrefetch()

@@ -8,8 +8,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
+	"github.com/watermill-idempotency/idempotency/internal/tables/pauses"
 )
 
 // Claim implements [idempotency.Store]. It sends BEGIN and the insert in a single round trip.
@@ -22,7 +24,11 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 
 	result, err := t.claim(ctx, c)
 	if err != nil {
-		t.discard(ctx)
+		if errors.Is(err, pause.ErrRefused) {
+			_ = t.release(ctx) // A failed rollback closes the connection.
+		} else {
+			t.discard(ctx)
+		}
 		return nil, nil, fmt.Errorf("postgres: claim: %w", err)
 	}
 	if result.IsNew {
@@ -46,7 +52,7 @@ func (t *tx) warnOfHotRows(ctx context.Context) {
 func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claims.Result, error) {
 	result, err := t.insertOrRead(ctx, c)
 	if err != nil {
-		return claims.Result{}, claims.WrapInvalidKey(err)
+		return claims.Result{}, claims.WrapInvalidKey(pauses.WrapRefusal(err))
 	}
 	if result.IsNew {
 		return result, nil

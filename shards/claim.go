@@ -2,6 +2,7 @@ package shards
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -66,7 +67,7 @@ func (m *member) probe(ctx context.Context, c idempotency.Claim) error {
 }
 
 // claimWithSlot claims the event, and releases the slot in the meantime if the shard is slow.
-// Afterwards, the message has its slot only if the claim succeeded.
+// Afterwards, the message has its slot unless the shard has failed.
 func (m *member) claimWithSlot(
 	ctx context.Context, c idempotency.Claim, slot messageSlot,
 ) (idempotency.Tx, *idempotency.Record, error) {
@@ -85,12 +86,12 @@ func (m *member) claimWithSlot(
 		<-released
 	}
 
-	if err != nil {
+	if isFailure(err) {
 		slot.release()
 		return tx, record, err
 	}
 	slot.acquire()
-	return tx, record, nil
+	return tx, record, err
 }
 
 // claim claims the event on this shard, and updates the shard's health.
@@ -102,6 +103,11 @@ func (m *member) claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx
 	}
 
 	tx, record, err := shard.Claim(ctx, c)
-	m.isUnhealthy.Store(err != nil)
+	m.isUnhealthy.Store(isFailure(err))
 	return tx, record, m.wrapError(err)
+}
+
+// isFailure reports whether a claim's error reflects on the shard's health.
+func isFailure(err error) bool {
+	return err != nil && !errors.Is(err, pause.ErrRefused)
 }

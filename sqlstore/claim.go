@@ -8,10 +8,12 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
+	"github.com/watermill-idempotency/idempotency/internal/tables/pauses"
 )
 
 // Claim implements [idempotency.Store]. With pgx, or MySQL with multiStatements=true, it sends
@@ -32,7 +34,9 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 	if err != nil {
 		// An earlier handler may have caused the failure by changing the session, for example with
 		// SET ROLE.
-		t.discard()
+		if !errors.Is(err, pause.ErrRefused) {
+			t.discard()
+		}
 		t.release(ctx)
 		return nil, nil, fmt.Errorf("sqlstore: claim: %w", err)
 	}
@@ -57,7 +61,7 @@ func (t *tx) warnOfHotRows(ctx context.Context) {
 func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claims.Result, error) {
 	result, err := t.insertOrRead(ctx, c)
 	if err != nil {
-		return claims.Result{}, claims.WrapInvalidKey(err)
+		return claims.Result{}, claims.WrapInvalidKey(pauses.WrapRefusal(err))
 	}
 	if result.IsNew {
 		return result, nil

@@ -73,8 +73,8 @@ type Result struct {
 	// Duplicate is the event's existing claim.
 	Duplicate *event.Record
 
-	// Err means that the event must not run alone. Either the handler committed the transaction
-	// itself and then failed, or the event has to be sent back with [WaitOrPostpone].
+	// Err means that the event must not run alone. The handler is paused, or committed the
+	// transaction itself and then failed, or the event has to be sent back with [WaitOrPostpone].
 	Err error
 
 	// Doubt accompanies Err if the handler may have committed the transaction itself.

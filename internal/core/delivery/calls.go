@@ -9,10 +9,6 @@ import (
 // through Call.Once, if any. Calls are made between attempts so that they never hold a transaction
 // open. The next attempt runs the handler again with the saved result.
 func (d *delivery) attemptWithCall() attemptResult {
-	// Count the attempt as running, so that an operator can tell when a pause has taken effect.
-	d.arrival.Pause.BeginAttempt()
-	defer d.arrival.Pause.EndAttempt()
-
 	var result attemptResult
 
 	// If a call is left over from the previous attempt, its result has to be saved before the
@@ -21,7 +17,7 @@ func (d *delivery) attemptWithCall() attemptResult {
 		if err := d.calls.WaitForRun(d.Ctx); err != nil {
 			return failed(fault.Database, err)
 		}
-		result = d.attempt()
+		result = d.attemptWhenResumed()
 	}
 
 	if d.calls.HasPending() {

@@ -11,18 +11,13 @@ import (
 // ErrPaused is the error that observers see when a pause stops an event between two attempts.
 var ErrPaused = errors.New("the handler is paused")
 
-// Switch is this instance's view of whether one handler is paused. It also counts the handler's
-// running attempts, so that an operator can tell when a pause has taken effect. It is safe for
-// concurrent use.
+// Switch is this instance's view of whether one handler is paused. It is safe for concurrent use.
 type Switch struct {
 	subscriberID string
 	store        Store
 	logger       watermill.LoggerAdapter
 
 	phase atomic.Pointer[phase]
-
-	// running counts the attempts in progress.
-	running atomic.Int64
 
 	// isEnforced reports whether a call to [Subscribe] has taken on the job of stopping messages.
 	isEnforced atomic.Bool
@@ -63,26 +58,9 @@ func (s *Switch) IsPaused() bool {
 	return s != nil && s.phase.Load().state != stateActive
 }
 
-// BeginAttempt counts an attempt as running, until [Switch.EndAttempt] is called. s may be nil.
-func (s *Switch) BeginAttempt() {
-	if s != nil {
-		s.running.Add(1)
-	}
-}
-
-// EndAttempt undoes [Switch.BeginAttempt]. s may be nil.
-func (s *Switch) EndAttempt() {
-	if s != nil {
-		s.running.Add(-1)
-	}
-}
-
 // AwaitResume waits until the handler is resumed, and returns false if ctx or the subscription ends
-// first. It must be called during an attempt, which doesn't count as running while it waits.
+// first.
 func (s *Switch) AwaitResume(ctx context.Context) bool {
-	s.running.Add(-1)
-	defer s.running.Add(1)
-
 	_, ok := s.awaitActive(ctx)
 	return ok
 }

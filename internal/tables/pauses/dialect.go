@@ -57,7 +57,7 @@ const (
 	refusalText = "the handler is paused; see idempotency status"
 )
 
-// WrapRefusal takes an error from inserting a claim, and returns [pause.ErrPaused] in its place if
+// WrapRefusal takes an error from inserting a claim, and returns [pause.ErrRefused] in its place if
 // a pause refused the claim. It returns other errors unchanged.
 func WrapRefusal(err error) error {
 	if err == nil {
@@ -69,7 +69,7 @@ func WrapRefusal(err error) error {
 	isRefusal := number == refusalNumber || sqlstate.Of(err) == refusalState ||
 		(drivers.SQLiteCode(err) != 0 && strings.Contains(err.Error(), refusalText))
 	if isRefusal {
-		return pause.ErrPaused
+		return pause.ErrRefused
 	}
 	return err
 }

@@ -5,7 +5,7 @@
 // it has to wait for every open claim, which is what proves that the handler has stopped.
 //
 // The trigger refuses claims only while the row exists, so anyone who can delete the row can resume
-// the handler. A trigger that's left behind only costs time, and the next pause or resume drops it.
+// the handler. A trigger that's left behind only costs time, and the next resume drops it.
 package pauses
 
 import (
@@ -32,7 +32,7 @@ var (
 	// ErrNotEnforced means that a pause is stored, but the handler may still commit events.
 	ErrNotEnforced = errors.New("the database doesn't enforce the pause")
 
-	// ErrBusy accompanies [ErrNotEnforced] if the context ended while transactions were still open.
+	// ErrBusy means that time ran out before a trigger could be created or dropped.
 	ErrBusy = errors.New("transactions that use idempotency_claim are still open")
 
 	// ErrNoTriggers accompanies [ErrNotEnforced] on a database that can't enforce any pause.
@@ -87,21 +87,22 @@ func New(t *tables.Tables) (*Table, error) {
 // If the error wraps [ErrNotEnforced], the pauses are stored, and instances that use WithPause will
 // obey them.
 func (t *Table) Pause(ctx context.Context, subscriberIDs ...string) error {
-	// On MySQL, a leftover trigger locks the gap that the new row belongs in. It usually lets go
-	// soon enough, so a failure doesn't matter.
-	_ = t.dropLeftovers(ctx, limits.FirstPauseLockWait)
-
 	if err := t.insertRows(ctx, subscriberIDs); err != nil {
 		return tables.WrapError("store the pause", err)
 	}
-	if err := t.enforce(ctx, subscriberIDs); err != nil {
+	return t.Enforce(ctx, subscriberIDs...)
+}
+
+// Enforce is like [Table.Pause] for pauses that are already stored. Its errors wrap [ErrNotEnforced].
+func (t *Table) Enforce(ctx context.Context, subscriberIDs ...string) error {
+	if err := t.createTriggers(ctx, subscriberIDs); err != nil {
 		return fmt.Errorf("%w: %w", ErrNotEnforced, err)
 	}
 	return nil
 }
 
 // Resume resumes the handlers, whether or not they're paused. It then tries for a few seconds to
-// drop their triggers, and succeeds even if it can't. See [Table.Leftovers].
+// drop their triggers, and succeeds even if it can't. See [Table.DropLeftovers].
 func (t *Table) Resume(ctx context.Context, subscriberIDs ...string) error {
 	err := t.tables.Write(ctx, func(conn tables.Conn) error {
 		for _, id := range subscriberIDs {
@@ -115,13 +116,26 @@ func (t *Table) Resume(ctx context.Context, subscriberIDs ...string) error {
 		return tables.WrapError("delete the pause", err)
 	}
 
-	// A backup can hold its lock for hours, so there's no point in waiting long.
-	for _, lockWait := range []time.Duration{limits.FirstPauseLockWait, limits.LongestPauseLockWait / 2} {
-		if !isLockBusy(t.dropLeftovers(ctx, lockWait)) {
-			break
-		}
-	}
+	_ = t.DropLeftovers(ctx) // The handlers have resumed either way.
 	return nil
+}
+
+// DropLeftovers drops the triggers whose pauses have ended. It gives up after a few seconds, since
+// a backup can hold its lock for hours.
+func (t *Table) DropLeftovers(ctx context.Context) error {
+	found, err := t.readPrimary(ctx)
+	if err != nil || len(found.leftovers) == 0 {
+		return err
+	}
+
+	err = t.dialect.dropTriggers(ctx, found.leftovers, limits.FirstPauseLockWait)
+	if isLockBusy(err) && wait.Sleep(ctx, limits.FirstPauseLockWait) {
+		err = t.dialect.dropTriggers(ctx, found.leftovers, limits.LongestPauseLockWait/2)
+	}
+	if isLockBusy(err) {
+		return ErrBusy
+	}
+	return err
 }
 
 // List returns the stored pauses. It works for a read-only role.
@@ -132,12 +146,6 @@ func (t *Table) List(ctx context.Context) ([]Pause, error) {
 		return err
 	})
 	return found.pauses, tables.WrapError("list pauses", err)
-}
-
-// Leftovers returns the names of the triggers whose pauses have ended.
-func (t *Table) Leftovers(ctx context.Context) ([]string, error) {
-	found, err := t.readPrimary(ctx)
-	return found.leftovers, tables.WrapError("list pauses", err)
 }
 
 func (t *Table) insertRows(ctx context.Context, subscriberIDs []string) error {
@@ -153,40 +161,44 @@ func (t *Table) insertRows(ctx context.Context, subscriberIDs []string) error {
 	})
 }
 
-// enforce creates the triggers that the handlers' pauses lack.
+// createTriggers creates the triggers that the handlers' pauses lack.
 //
 // All handlers' claims queue up behind a request for the table's lock, so each request gives up
 // soon and leaves them twice as long to catch up. The requests get longer, because one only succeeds
 // if it outlasts every transaction that was open when it began.
-func (t *Table) enforce(ctx context.Context, subscriberIDs []string) error {
+func (t *Table) createTriggers(ctx context.Context, subscriberIDs []string) error {
 	if t.isVitess() {
 		return ErrNoTriggers
 	}
 
 	for lockWait := limits.FirstPauseLockWait; ; lockWait = min(2*lockWait, limits.LongestPauseLockWait) {
-		missing, err := t.findUnenforced(ctx, subscriberIDs)
-		if err != nil || len(missing) == 0 {
+		err := t.tryCreateTriggers(ctx, subscriberIDs, lockWait)
+		if err == nil || (!isLockBusy(err) && ctx.Err() == nil) {
 			return err
 		}
-
-		createErr := t.dialect.createTriggers(ctx, missing, lockWait)
-		if isLockBusy(createErr) || (createErr != nil && ctx.Err() != nil) {
-			if !wait.Sleep(ctx, 2*lockWait) {
-				return fmt.Errorf("%w: %w", ErrBusy, ctx.Err())
-			}
-			continue
+		if !wait.Sleep(ctx, 2*lockWait) {
+			return fmt.Errorf("%w (%w)", ErrBusy, ctx.Err())
 		}
-
-		// Someone else may have created the triggers first, or resumed a handler in the meantime.
-		missing, err = t.findUnenforced(ctx, subscriberIDs)
-		if err != nil || len(missing) == 0 {
-			return err
-		}
-		if createErr != nil {
-			return fmt.Errorf("can't create a trigger on idempotency_claim: %w", createErr)
-		}
-		return fmt.Errorf("trigger %s is disabled or hidden from this user", missing[0].trigger())
 	}
+}
+
+func (t *Table) tryCreateTriggers(ctx context.Context, subscriberIDs []string, lockWait time.Duration) error {
+	missing, err := t.findUnenforced(ctx, subscriberIDs)
+	if err != nil || len(missing) == 0 {
+		return err
+	}
+
+	createErr := t.dialect.createTriggers(ctx, missing, lockWait)
+
+	// Someone else may have created the triggers first, or resumed a handler in the meantime.
+	missing, err = t.findUnenforced(ctx, subscriberIDs)
+	if err != nil || len(missing) == 0 {
+		return err
+	}
+	if createErr != nil {
+		return fmt.Errorf("can't create trigger %s: %w", missing[0].trigger(), createErr)
+	}
+	return fmt.Errorf("someone has dropped or disabled trigger %s", missing[0].trigger())
 }
 
 func (t *Table) findUnenforced(ctx context.Context, subscriberIDs []string) ([]Pause, error) {
@@ -200,21 +212,13 @@ func (t *Table) findUnenforced(ctx context.Context, subscriberIDs []string) ([]P
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(subscriberIDs))) {
 		i := slices.IndexFunc(pauses, func(p Pause) bool { return p.SubscriberID == id })
 		if i < 0 {
-			return nil, fmt.Errorf("someone has just resumed %q", id)
+			return nil, fmt.Errorf("handler %q isn't paused", id)
 		}
 		if !pauses[i].IsEnforced {
 			unenforced = append(unenforced, pauses[i])
 		}
 	}
 	return unenforced, nil
-}
-
-func (t *Table) dropLeftovers(ctx context.Context, lockWait time.Duration) error {
-	leftovers, err := t.Leftovers(ctx)
-	if err != nil || len(leftovers) == 0 {
-		return err
-	}
-	return t.dialect.dropTriggers(ctx, leftovers, lockWait)
 }
 
 // state holds the stored pauses, and the triggers that belong to none of them.

@@ -50,7 +50,7 @@ func TestSnapshotFromBeforeThePauseIsRefused(t *testing.T) {
 
 		require.NoError(t, store.Pauses.Pause(t.Context(), "shipping"))
 
-		require.ErrorIs(t, claim(t, tx, db.Schema, "orders"), pause.ErrPaused)
+		require.ErrorIs(t, claim(t, tx, db.Schema, "orders"), pause.ErrRefused)
 		require.NoError(t, tx.Rollback())
 
 		db.Execute(t, "delete from {schema}.idempotency_claim")
@@ -68,7 +68,7 @@ func TestOperatorsClaimsPass(t *testing.T) {
 	for _, topic := range []string{pause.ReplayTopic, event.DiscardedPrefix, event.DiscardedPrefix + "orders"} {
 		require.NoError(t, claim(t, db, db.Schema, topic), topic)
 	}
-	require.ErrorIs(t, claim(t, db, db.Schema, ""), pause.ErrPaused)
+	require.ErrorIs(t, claim(t, db, db.Schema, ""), pause.ErrRefused)
 }
 
 func TestBackupDelaysNeitherPauseNorResume(t *testing.T) {
@@ -80,9 +80,7 @@ func TestBackupDelaysNeitherPauseNorResume(t *testing.T) {
 	require.NoError(t, store.Pauses.Resume(t.Context(), "shipping"))
 
 	require.NoError(t, claim(t, db, db.Schema, "orders"))
-	leftovers, err := store.Pauses.Leftovers(t.Context())
-	require.NoError(t, err)
-	require.Len(t, leftovers, 1)
+	require.ErrorIs(t, store.Pauses.DropLeftovers(t.Context()), pauses.ErrBusy)
 
 	require.NoError(t, backup.Rollback())
 	require.NoError(t, store.Pauses.Resume(t.Context(), "shipping"))
@@ -107,7 +105,7 @@ func TestTriggerSurvivesARenamedSchema(t *testing.T) {
 	require.NoError(t, store.Pauses.Pause(t.Context(), "shipping"))
 	tx := begin(t, db, sql.LevelDefault, "alter schema "+db.Schema+` rename to "it's `+db.Schema+`"`)
 
-	require.ErrorIs(t, claim(t, tx, `"it's `+db.Schema+`"`, "orders"), pause.ErrPaused)
+	require.ErrorIs(t, claim(t, tx, `"it's `+db.Schema+`"`, "orders"), pause.ErrRefused)
 }
 
 func TestWaitingPauseGivesWayToOtherHandlers(t *testing.T) {
