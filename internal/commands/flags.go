@@ -26,6 +26,9 @@ type Flags struct {
 	NewTopic   string
 	SavePath   string
 
+	// ServiceStopped is set by --service-stopped.
+	ServiceStopped bool
+
 	// Since is zero without --since. SinceText is the time as the user wrote it.
 	Since     time.Time
 	SinceText string
@@ -62,6 +65,8 @@ func newFlagSet(f *Flags) *flag.FlagSet {
 	set.BoolVar(&f.NoPayloads, "no-payloads", false,
 		"\thide payloads, metadata, call requests and responses, and errors' details")
 	set.BoolVar(&f.Delays, "delays", false, "\twith --outbox, include the table for each outbox's delayed messages")
+	set.BoolVar(&f.ServiceStopped, "service-stopped", false,
+		"\tno instance is running, so the database needn't enforce the pause")
 	set.StringVar(&f.SinceText, "since", "", " TIME\tstart at this past time, which needs a time zone, as in "+exampleTime)
 	set.Func("older-than", " AGE\ta number of days, such as 400d, and at least 7d", setOnce(&f.olderThanText))
 	set.Func("topic", " TOPIC\tthe exact name of the topic", setOnce(&f.Topic))

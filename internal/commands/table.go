@@ -219,14 +219,17 @@ isn't a message number.`,
 	{title: "Pause and replay", commands: []command{
 		{
 			usage: "pause SUBSCRIBER", flags: "--yes", Run: Operator.Pause,
-			summary: "pause a handler on every instance that uses WithPause, and wait for it to stop",
-			details: `Pause a handler on every instance that uses WithPause, and wait for it to stop. The handler stays
-paused across restarts until you resume it. If the command fails because the handler is still
-running, the pause stays in effect.
+			summary: "pause a handler on every instance, and wait for it to stop",
+			details: `Pause a handler on every instance, and wait for it to stop. The handler stays paused across restarts
+until you resume it.
 
-The command returns once the handler has been idle for 5 seconds. It fails if an instance ignores
-the pause or events are still running after 30 seconds, and it's safe to run again. It can't see an
-instance that is shutting down, has no connection, or is idle and doesn't use WithPause.
+The command creates a trigger that refuses the handler's events, and succeeds only once none of them
+can still commit. While it waits for the events in progress, it can hold up other handlers for up to
+4 seconds at a time.
+
+It fails if events are still running after 30 seconds, if the database user can't create triggers,
+or on Vitess. The pause then stays stored, but only instances that use WithPause obey it. It's safe
+to run the command again.
 
 You can pause a handler before its first event, so an unknown subscriber ID gets only a warning, and
 the exit status is 0. If the ID was mistyped, the real handler keeps running. The warning has the
@@ -236,19 +239,22 @@ command that undoes the pause.`,
 		{
 			usage: "resume SUBSCRIBER", flags: "--yes", Run: Operator.Change,
 			summary: "resume a paused handler",
-			details: `Resume a paused handler. Running instances start it within a few seconds.`,
+			details: `Resume a paused handler. Running instances start it within a few seconds. Any database user that can
+delete claims can resume a handler, but it takes the table's owner to drop the idle trigger.
+
+A handler can't be resumed while its replay is unfinished.`,
 			example: "resume shipping.create-label",
 		},
 		{
-			usage: "forget SUBSCRIBER --since TIME", flags: "--yes", Run: Operator.ForgetSince,
+			usage: "forget SUBSCRIBER --since TIME", flags: "--yes --service-stopped", Run: Operator.ForgetSince,
 			summary: "delete a paused handler's claims from TIME onward, so you can replay those events",
 			details: `With --since, delete a paused handler's claims from TIME onward, so you can replay those events in
 order. It's for services that can't use package replay, so you undo the handler's writes and rewind
 the broker yourself. Follow the steps in docs/guides/recover.md#replay-on-mysql-or-sqlite.
 
-The handler must be paused and idle, with no parked events. The claims of discarded and skipped
-events are kept, so a replay doesn't bring them back. If the command is interrupted, run it again to
-finish.
+The handler must be paused, with no parked events. If the database can't enforce the pause, also stop
+every instance and add --service-stopped. The claims of discarded and skipped events are kept, so a
+replay doesn't bring them back. If the command is interrupted, run it again to finish.
 
 TIME is compared with the database's clock. You can paste it from the CLI, the web UI, psql, git, or
 date in an English locale.`,

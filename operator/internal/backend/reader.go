@@ -12,6 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+	"github.com/watermill-idempotency/idempotency/internal/tables/pauses"
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
@@ -101,7 +102,12 @@ type Database struct {
 	Audit    struct{ auditQueries }
 	Outboxes struct{ outboxQueries }
 	Queries  struct{ claimQueries }
+	Pauses   struct{ pauseQueries }
 	Search   *search.Searcher
+}
+
+type pauseQueries interface {
+	List(ctx context.Context) ([]pauses.Pause, error)
 }
 
 type auditQueries interface {
@@ -138,6 +144,7 @@ func Gather[T any](
 		readOnly.Audit.auditQueries = db.Audit
 		readOnly.Outboxes.outboxQueries = db.Outboxes
 		readOnly.Queries.claimQueries = db.Queries
+		readOnly.Pauses.pauseQueries = db.Pauses
 		return query(ctx, readOnly)
 	})
 }

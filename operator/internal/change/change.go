@@ -149,6 +149,9 @@ type Execution struct {
 
 	// SubscriberID is that of the handler whose events a bulk retry covers.
 	SubscriberID string
+
+	// TriggerErr says why a resume has left the pause's trigger behind.
+	TriggerErr error
 }
 
 // Confirmation is a user's go-ahead for a change.

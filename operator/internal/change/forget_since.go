@@ -30,6 +30,10 @@ type ClaimRange struct {
 	SubscriberID string
 	Since        time.Time
 
+	// IsServiceStopped is the user's word that no instance is running, which stands in for a pause
+	// that the database enforces.
+	IsServiceStopped bool
+
 	writer    Writer
 	databases []stores.Database
 }
@@ -74,12 +78,8 @@ func (r *ClaimRange) Execute(ctx context.Context, user, typedSince string) (dele
 
 // forget deletes the claims. ctx must come from [withAuthor].
 func (r *ClaimRange) forget(ctx context.Context) (deleted, kept int64, err error) {
-	// The check before the prompt isn't enough. The user may have taken a long time to confirm, and
-	// that check relied on the local clock.
-	if _, err := r.writer.WaitUntilStopped(ctx, r.SubscriberID); err != nil {
-		return 0, 0, err
-	}
-	if _, err := r.CheckSafeToForget(ctx); err != nil {
+	// The check before the prompt isn't enough, since the user may have taken a long time to confirm.
+	if err := r.CheckSafeToForget(ctx); err != nil {
 		return 0, 0, err
 	}
 
@@ -104,31 +104,36 @@ func (r *ClaimRange) forget(ctx context.Context) (deleted, kept int64, err error
 	return deleted, kept, err
 }
 
-// CheckSafeToForget returns the handler's pause, or refuses if any event could overtake the older
-// ones that are about to be replayed. An idle handler can get its next event at any moment, so only
-// a pause proves that it has stopped.
-func (r *ClaimRange) CheckSafeToForget(ctx context.Context) (*report.PausedHandler, error) {
+// CheckSafeToForget refuses if any event could overtake the older ones that are about to be
+// replayed. An idle handler can get its next event at any moment, so only an enforced pause proves
+// that it has stopped.
+func (r *ClaimRange) CheckSafeToForget(ctx context.Context) error {
 	store := backend.NewReader(r.writer.store)
 
 	paused, err := report.FindPause(ctx, store, r.SubscriberID)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if paused == nil {
-		return nil, fmt.Errorf("%w: the handler isn't paused, so new events could be processed "+
+		return fmt.Errorf("%w: the handler isn't paused, so new events could be processed "+
 			"ahead of the replayed ones; run \"%s\" first, even if the service is stopped. %s.%s",
 			ErrRefused, cmdline.Format(PauseName, r.SubscriberID), UndoNewWritesHint,
 			report.SuggestSubscriber(ctx, store, r.SubscriberID))
 	}
-	if !paused.HasStopped() {
-		return nil, fmt.Errorf("%w: the handler %s Wait until the handler has stopped. %s",
-			ErrRefused, paused.State(), UndoNewWritesHint)
+	if !paused.IsEnforced && !r.IsServiceStopped {
+		return fmt.Errorf("%w: the handler %s If it can't, stop every instance of the service, "+
+			"and add --service-stopped to this command. %s", ErrRefused, paused.State(), UndoNewWritesHint)
 	}
 
-	if err := r.checkNothingParked(ctx, store); err != nil {
-		return nil, err
+	stats, err := store.Stats(ctx)
+	if err != nil {
+		return err
 	}
-	return paused, nil
+	if slices.Contains(replayedHandlers(stats), r.SubscriberID) {
+		return unfinishedReplayError(r.SubscriberID)
+	}
+
+	return r.checkNothingParked(ctx, store)
 }
 
 func (r *ClaimRange) checkNothingParked(ctx context.Context, store backend.Reader) error {

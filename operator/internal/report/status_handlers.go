@@ -177,12 +177,10 @@ func (h *handlerActivity) loadFlow(ctx context.Context, store backend.Reader) er
 		}
 	}
 
-	for i, paused := range h.pauses {
-		lastProcessed, err := readLastProcessed(ctx, store, paused.SubscriberID, paused.LastProcessed)
-		if err != nil {
+	for i := range h.pauses {
+		if err := h.pauses[i].load(ctx, store); err != nil {
 			return err
 		}
-		h.pauses[i].LastProcessed = lastProcessed
 	}
 	return nil
 }

@@ -66,6 +66,10 @@ func requestFrom(query url.Values) change.Request {
 	}
 }
 
+// webPauseTimeout is how long a pause waits for the events in progress, and stays below the usual
+// timeouts of proxies.
+const webPauseTimeout = 10 * time.Second
+
 // submitChange executes and logs a change. req is the request as it was submitted, whereas
 // preparing it may have replaced the Owner with the handler's parking name.
 func (ui *webUI) submitChange(r *http.Request, visitor visitor, req change.Request, prepared *change.Change) view {
@@ -92,6 +96,11 @@ func (ui *webUI) submitChange(r *http.Request, visitor visitor, req change.Reque
 	}
 	if err != nil {
 		return ui.failedChangeView(ctx, visitor, req, err)
+	}
+
+	// The next page shows whether this has worked, and the CLI explains a failure.
+	if req.ActionName == change.PauseName {
+		_, _ = ui.writer.EnforcePause(ctx, prepared.Owner, webPauseTimeout)
 	}
 	return redirectToResult(prepared)
 }
