@@ -20,13 +20,13 @@ func TestRefusalsAdviseNoHarm(t *testing.T) {
 	t.Parallel()
 	s := newPausedSite(t)
 	s.stick(t, "placed", "no rate", "old")
-	s.storePause(t, "billing.capture")
+	s.enforcePause(t, "billing.capture")
 	s.storePause(t, "hostile")
 
 	for line, want := range map[string]string{
 		"forget " + label + " " + since:    "first undo what the handler wrote for each.*" + undoAgain,
 		"forget shipping " + since:         `run "idempotency pause shipping".*` + undoAgain,
-		"forget hostile " + since:          "may be ignoring the pause.*" + undoAgain,
+		"forget hostile " + since:          "may still be processing events.*idempotency pause hostile.*--service-stopped.*" + undoAgain,
 		"forget billing.capture " + since:  "has parked events.*restore them first.*resume.*resolve each parked event.*idempotency parked ID",
 		"forget shipping order/1 " + since: "(?s)wrong number of arguments for forget --since.*forget SUBSCRIBER ID",
 		"forget shipping order/1":          "you didn't type yes$",
@@ -37,7 +37,6 @@ func TestRefusalsAdviseNoHarm(t *testing.T) {
 		"dismiss billing placed":           "when its retry succeeds",
 		"correct billing placed -":         "pass a file instead",
 		"correct --yes billing placed -":   "is empty",
-		"pause --yes hostile":              "don't change the handler's data yet",
 	} {
 		_, err := s.answer(t, "", strings.Fields(line)...)
 		require.Error(t, err, line)
@@ -79,7 +78,7 @@ func TestForgetSinceReportsNoDeletionAfterAResume(t *testing.T) {
 func TestForgetSinceCautionsIfItFindsNoEvent(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	s.storePause(t, "shipper")
+	s.enforcePause(t, "shipper")
 	s.Exec(t, "insert into idempotency_claim values ('shipper', '1', '1999-01-01', 'orders')")
 
 	out, _ := s.answer(t, "", "forget", "shipper", since)

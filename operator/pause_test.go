@@ -15,6 +15,7 @@ func newPausedSite(t *testing.T) *site {
 	s := newQuietSite(t)
 	s.Exec(t, `insert into idempotency_claim values ('`+label+`', '1', now() - interval '9 days', 'orders')`)
 	s.storePause(t, label)
+	s.enforcePause(t, label)
 	return s
 }
 
@@ -23,13 +24,19 @@ func (s *site) storePause(t *testing.T, id string) {
 	s.Exec(t, `insert into idempotency_claim values ('(paused) `+id+`', 'pause@0', now() - interval '10 minutes', '')`)
 }
 
+func (s *site) enforcePause(t *testing.T, id string) {
+	t.Helper()
+	s.run(t, "pause", id)
+	s.Exec(t, `delete from idempotency_change where action = 'pause'`)
+}
+
 func TestPauseOfANewHandlerReportsNoStop(t *testing.T) {
 	t.Parallel()
 	s := newPausedSite(t)
 
 	out := s.run(t, "pause", "label")
 
-	require.Regexp(t, "(?s)The pause is stored.*Can't confirm that the pause has taken effect", out)
+	require.Regexp(t, "(?s)The pause is stored.*has no processed events under it", out)
 	require.NotContains(t, out, "has stopped")
 }
 
@@ -39,6 +46,7 @@ func TestLongPauseNeedsAPerson(t *testing.T) {
 	require.Regexp(t, "^Nothing here needs you", s.run(t, "status"))
 
 	s.Exec(t, `update idempotency_claim set claimed_at = now() - interval '61 minutes' where event_id = 'pause@0'`)
+	s.enforcePause(t, label)
 
 	require.Regexp(t, "(?s)^1 thing needs you.*ask the person who paused it", s.run(t, "status"))
 }
@@ -67,6 +75,8 @@ func TestRetryDuringAPauseSaysThatItWaits(t *testing.T) {
 	require.NotContains(t, s.run(t, "retry", "billing", "placed"), waits)
 
 	s.storePause(t, "billing.capture")
+	require.Contains(t, s.run(t, "retry", "billing", "placed"), "the retry may not start")
+	s.enforcePause(t, "billing.capture")
 
 	require.Contains(t, s.run(t, "retry", "billing", "placed"), waits)
 	require.Contains(t, s.run(t, "retry-all", "billing"), waits)
@@ -79,17 +89,20 @@ func TestRetryDuringAPauseSaysThatItWaits(t *testing.T) {
 	require.NotContains(t, s.run(t, "forget", label, "1"), waits)
 }
 
-func TestResumeIsRecordedWhenMarkerCleanupFails(t *testing.T) {
+func TestUnfinishedReplayBlocksResume(t *testing.T) {
 	t.Parallel()
 	s := newPausedSite(t)
-	s.Exec(t, `insert into idempotency_claim values ('(pausing) `+label+`', '1', now() - interval '5 minutes', '')`)
-	s.Exec(t, `create function fail_cleanup() returns trigger language plpgsql as $$ begin raise 'cleanup failed'; end $$`)
-	s.Exec(t, `create trigger fail_cleanup before delete on idempotency_claim for each row
-		when (old.subscriber_id like '(pausing)%') execute function fail_cleanup()`)
+	s.storePause(t, "billing")
+	s.Exec(t, `insert into idempotency_claim values ('(replaying) `+label+`', 'pause@0', now(), '')`)
+	const advice = `run "replay ` + label + `" in your service's own binary to continue the replay, or add --put-back`
 
-	_, err := s.answer(t, "yes\n", "resume", label)
+	for _, args := range [][]string{{"resume", "--yes", label}, {"forget", "--yes", label, since}} {
+		_, err := s.answer(t, "", args...)
+		require.ErrorContains(t, err, advice)
+	}
+	_, body := s.post(t, "?do=resume&of="+label, nil)
+	require.Contains(t, html.UnescapeString(body), advice)
 
-	require.ErrorContains(t, err, "cleanup failed")
-	require.NotContains(t, s.run(t, "status"), "has been paused")
-	require.Contains(t, s.run(t, "changes", label), "resume")
+	require.Contains(t, s.run(t, "resume", "billing"), "Caution: the replay of "+label+" is unfinished")
+	require.Contains(t, s.run(t, "status"), label+" has been paused")
 }

@@ -32,9 +32,9 @@ func TestPauseOutlastsChangesOfShards(t *testing.T) {
 			require.NoError(t, err)
 			return store
 		}
-		run := func(command string) {
+		run := func(command string) error {
 			store := operator.WithLogger(storeOf(map[string]shards.Shard{"acme": acme, "globex": globex}), watermill.NopLogger{})
-			require.NoError(t, operator.Run(t.Context(), store, []string{command, "--yes", "shipping"}, nil, t.Output()))
+			return operator.Run(t.Context(), store, []string{command, "--yes", "shipping"}, nil, t.Output())
 		}
 		isPaused := func(a, b shards.Shard) (bool, error) {
 			record, err := storeOf(map[string]shards.Shard{"a": a, "b": b}).Lookup(t.Context(), idempotency.Key(pause.Key("shipping")))
@@ -48,9 +48,9 @@ func TestPauseOutlastsChangesOfShards(t *testing.T) {
 			}
 		}
 
-		run("pause")
+		require.ErrorContains(t, run("pause"), "doesn't enforce the pause")
 		requirePaused(true)
-		run("resume")
+		require.NoError(t, run("resume"))
 		requirePaused(false)
 
 		_, err := isPaused(downShard{}, downShard{})

@@ -166,6 +166,8 @@ func TestEarlyAckLeavesNoRedelivery(t *testing.T) {
 		p.publish(t, "orders", order("1"))
 		p.must("pause shipping")
 		wait(time.Hour)
+		require.Empty(t, dead.uuids())
+		require.NoError(t, p.Close())
 
 		require.Len(t, dead.uuids(), 1)
 	})

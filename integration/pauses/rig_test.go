@@ -19,9 +19,9 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
-	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	pausetable "github.com/watermill-idempotency/idempotency/internal/tables/pauses"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/postgres"
@@ -112,25 +112,25 @@ func (r *rig) deploy() {
 	}
 }
 
-// pause returns when the handler has stopped, which it learns from the same marks as the command.
+// pause returns when the handler has stopped, and every instance has noticed.
 func (r *rig) pause() {
-	r.awaitAll("paused", func() {
-		tx, _, err := r.store.Claim(r.Context(), idempotency.Claim{Key: idempotency.Key(pause.Key(orders))})
-		require.NoError(r, err)
-		require.NoError(r, tx.Commit(r.Context(), nil))
-	})
+	r.awaitAll("paused", func() { require.NoError(r, r.pauses().Pause(r.Context(), orders)) })
 	r.isPaused = true
 	r.sinceSwitch.Store(0)
-	r.awaitAll("asks", func() {})
-	r.AwaitTrue("the end of running events", func() bool {
-		return r.Count(r.db, "select count(*) from idempotency_claim where subscriber_id = '"+pause.RunningPrefix+orders+"'") == 0
-	})
 }
 
 func (r *rig) resume() {
-	r.awaitAll("resumed", func() { killtest.Must(r.store.Forget(r.Context(), idempotency.Key(pause.Key(orders)))) })
+	r.awaitAll("resumed", func() { require.NoError(r, r.pauses().Resume(r.Context(), orders)) })
 	r.isPaused = false
 	r.sinceSwitch.Store(0)
+}
+
+func (r *rig) pauses() (table *pausetable.Table) {
+	require.NoError(r, r.store.VisitTables(r.Context(), "", func(_ context.Context, db stores.Database) error {
+		table = db.Pauses
+		return nil
+	}))
+	return table
 }
 
 // awaitAll calls cause, and waits until each instance has reported the word once more.

@@ -212,8 +212,8 @@ func (c *course) wasDroppedAfterCommit() bool {
 	return slices.ContainsFunc(c.find(dropped, c.subject), func(e entry) bool { return e.detail != "0" })
 }
 
-// mayMissPause reports whether the instance of an entry could not use the database at some time during that entry. It can then neither
-// see a pause nor show its running events, as docs/guides/pause.md says. A shutdown, a crash and a full pool have the same result.
+// mayMissPause reports whether the instance of an entry could not use the database at some time during that entry. It can then not
+// check for a pause. A shutdown, a crash and a full pool have the same result.
 func (r *run) mayMissPause(e entry) bool {
 	isOwn := func(other entry) bool { return other.actor == e.actor && other.overlaps(e) }
 	hasBegunBefore := func(end entry) bool { return end.actor == e.actor && end.at <= e.until }

@@ -81,7 +81,7 @@ func testDeadConnectionHidesNoPause(t *testing.T, d dbtest.Driver) {
 		require.NoError(t, stores.Commit(t.Context(), db, idempotency.Claim{Key: idempotency.Key(pause.Key(name(i)))}))
 	}
 	db.losesNextPoll.Store(true)
-	_, connections := db.watch(limits.PauseIdleTime - time.Second)
+	_, connections := db.watch(2 * limits.PauseInterval)
 	s.send(t, handlers, "1")
 
 	require.Zero(t, db.countClaims("event_id = '1'"))
@@ -197,13 +197,6 @@ func testJobsNeedFreshResults(t *testing.T, d dbtest.Driver) {
 	second.send(t, 2, "2")
 	<-time.After(limits.PauseGrace)
 	require.Zero(t, countRows("idempotency_produced_message"))
-
-	// A handler that can't be paused must not report a pause that has ended.
-	key := db.pause(name(1))
-	require.NoError(t, dbtest.ErrorOf(db.Lookup(freshPoll(t, limits.PauseInterval), key)))
-	require.NoError(t, dbtest.ErrorOf(db.Forget(t.Context(), key)))
-	second.send(t, 2, "3")
-	require.Empty(t, second.log.With("the handler is paused"))
 
 	// No later sweep would delete a processed event's error, unless another event arrives.
 	<-time.After(40 * time.Second)

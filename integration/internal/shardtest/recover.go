@@ -41,10 +41,15 @@ func testRecoveryOnShards(t *testing.T, s Shop) {
 		run("discard shipping published@" + customer)
 	}
 
-	run("pause shipping")
+	forget := "forget shipping --since 2001-01-01T00:00:00Z"
+	if err := try("pause shipping"); err != nil {
+		require.ErrorContains(t, err, "triggers aren't available on Vitess")
+		require.NotContains(t, out.String(), "has stopped")
+		forget += " --service-stopped"
+	}
 	require.True(t, isPaused())
 	require.Contains(t, run("status"), "shipping has been paused")
-	require.ErrorContains(t, try("forget shipping --since 2001-01-01T00:00:00Z"), "kept 2 claims")
+	require.ErrorContains(t, try(forget), "kept 2 claims")
 	require.Regexp(t, `(?s)4 events since.*2 events won't be processed again.*Deleted: 2 claims`, out.String())
 	run("resume shipping")
 	require.False(t, isPaused())

@@ -75,8 +75,15 @@ func (d *delivery) waitWhilePaused() error {
 }
 
 // awaitResume waits for a pause to end, without counting as a held message. It returns
-// [pause.ErrPaused] if the message has to go back to the broker first.
+// [pause.ErrPaused] if the message has to go back to its subscriber first.
 func (d *delivery) awaitResume(await func(ctx context.Context) (isResumed bool)) error {
+	// Operators can't correct or discard a parked event while it's leased, so it waits in its table,
+	// unless that would lose what this delivery has found out.
+	if d.parker.IsRetry() && !d.situation().HasUnsavedResult && !d.final.hasBegun() {
+		d.parker.Suspend(await)
+		return pause.ErrPaused
+	}
+
 	// An earlier attempt or a stalled claim was reported as retried, so the metrics would count the
 	// event as waiting throughout the pause.
 	wasReported := d.result.Attempt > 1 || d.watch.IsWaiting()

@@ -40,7 +40,7 @@ func (w *Watcher) Hold(subscriberID string) *Hold {
 	h := &Hold{
 		watcher:      w,
 		subscriberID: subscriberID,
-		logger:       w.Logger.With(watermill.LogFields{"subscriber": subscriberID}),
+		logger:       w.logger.With(watermill.LogFields{"subscriber": subscriberID}),
 		ended:        make(chan struct{}),
 		nextPoll:     make(chan time.Time, 1),
 	}
@@ -89,7 +89,7 @@ func (h *Hold) AwaitResume(ctx context.Context) bool {
 func (h *Hold) poll(ctx context.Context, next time.Time) {
 	for wait.Sleep(ctx, time.Until(next)) {
 		poll := background.NewPoll(limits.PauseInterval)
-		isPaused, err := queryPaused(background.WithPoll(ctx, poll), h.watcher.Store, h.subscriberID)
+		isPaused, err := queryPaused(background.WithPoll(ctx, poll), h.watcher.store, h.subscriberID)
 		if ctx.Err() != nil {
 			break
 		}

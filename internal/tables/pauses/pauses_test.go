@@ -15,7 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
 )
 
-// The behavior that all databases share is tested in integration/internal/pausetest.
+// The behavior that all databases share is tested in integration/internal/repairtest.
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
