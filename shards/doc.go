@@ -57,8 +57,9 @@
 // # Pausing and repairs
 //
 // The CLI connects to only one database, so pass this store to the web UI or operator.Run to work
-// on all tenants. A pause applies to every tenant and is stored in every database. With
-// [idempotency.WithPause], the service opens all its shards at startup.
+// on all tenants. A pause applies to every tenant and is enforced by every database, so pause the
+// handler again if you add one. With [idempotency.WithPause], the service opens all its shards at
+// startup.
 //
 // If a database is down, pausing or resuming updates the others and returns an error. Repeat the
 // operation once that database recovers, or a pause left in it will stop the handler again.
