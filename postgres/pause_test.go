@@ -10,10 +10,35 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/background"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
+
+func TestRefusedClaimKeepsItsConnection(t *testing.T) {
+	t.Parallel()
+	config := pgtest.Config(t, 1)
+	config.ConnConfig.RuntimeParams["search_path"] = pgtest.Schema(t)
+	pool := pgtest.Open(t, config)
+	store, err := postgres.Open(t.Context(), pool)
+	require.NoError(t, err)
+	run := func(command string) {
+		require.NoError(t, operator.Run(t.Context(), store, []string{command, "--yes", "shipping"}, nil, t.Output()))
+	}
+	claim := idempotency.Claim{SubscriberID: "shipping", EventID: "1"}
+	run("pause")
+	connections := pool.Stat().NewConnsCount()
+
+	for range 3 {
+		require.ErrorIs(t, stores.Commit(t.Context(), store, claim), pause.ErrRefused)
+	}
+
+	require.Equal(t, connections, pool.Stat().NewConnsCount())
+	run("resume")
+	require.NoError(t, stores.Commit(t.Context(), store, claim))
+}
 
 func TestPausePollReadsNoOtherClaims(t *testing.T) {
 	t.Parallel()

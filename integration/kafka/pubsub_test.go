@@ -1,6 +1,7 @@
 package kafka_test
 
 import (
+	"context"
 	"io"
 	"strconv"
 	"strings"
@@ -170,6 +171,48 @@ func TestNewPubSubResumesWithoutAnotherCheck(t *testing.T) {
 	command("resume")
 
 	await.Value(t, 2, s.runs.Load)
+}
+
+func TestPausedHandlersLeaveTheLimitToOthers(t *testing.T) {
+	t.Parallel()
+	const events = 300
+	s := newPubSubService(t)
+	command := func(name string) {
+		for _, handler := range []string{"label", "batch"} {
+			require.NoError(t, operator.Run(t.Context(), s.store, []string{name, "--yes", s.prefix + handler}, nil, io.Discard))
+		}
+	}
+	var ids []string
+	for i := range events {
+		ids = append(ids, strconv.Itoa(i))
+	}
+	s.produce(time.Now(), ids...)
+	command("pause")
+
+	var others, setbacks atomic.Int64
+	stop, err := s.startWith(func(router *message.Router, sub message.Subscriber) {
+		router.AddConsumerHandler("label", s.topic, sub, func(*message.Message) error { s.runs.Add(1); return nil })
+		router.AddConsumerHandler("count", s.topic, sub, func(*message.Message) error { others.Add(1); return nil })
+		idempotency.AddOrderedBatchHandler(router, "batch", s.topic, sub, func(msgs []*message.Message) error {
+			s.runs.Add(int64(len(msgs)))
+			return nil
+		})
+	}, idempotency.WithObservers(func(_ context.Context, r idempotency.Result) {
+		if r.Outcome != idempotency.Processed {
+			setbacks.Add(1)
+		}
+	}))
+	require.NoError(t, err)
+	defer stop()
+
+	await.Value(t, events, others.Load)
+	await.Value(t, 2, func() int { return len(s.log.With("the handler is paused")) })
+	require.Zero(t, s.runs.Load())
+
+	command("resume")
+	await.Value(t, 2*events, s.runs.Load)
+	require.Zero(t, setbacks.Load())
+	require.Empty(t, s.log.With("batch failed"))
 }
 
 func TestNewPubSubFillsBatchesOnASmallPool(t *testing.T) {

@@ -16,7 +16,7 @@ var aimedSeeds = flag.Uint64("aimed", 0, "the number of seeds that are aimed at 
 const (
 	noFaults = "bad-database= crashes= restarts= rebalances= lost-acks= "
 	noFlaws  = "errors= panics= sql-errors= hidden-sql-errors= unavailable= hangs= bad-events= permanent-errors= premature-events= refused-commits= "
-	pausing  = "with-pause=on pause=on long-run= long-outage= "
+	pausing  = "pause=on long-run= long-outage= "
 
 	deploying = noFaults + noFlaws + "hides-ended-context=on restarts=on two-handlers=on two-instances= timeout= call= slow-events= long-run= long-outage= "
 
@@ -70,8 +70,8 @@ var aims = map[string]string{
 	"A dropped event takes no effect":                                  "parking=ordered parking-limit=on discard=on bad-events=on errors=on lost-acks=on duplicates=on rebalances=on backlog=",
 	"A corrected event takes effect as corrected":                      "parking=ordered correct=on bad-events=on permanent-errors=on backlog=",
 	"A discarded ordering key loses exactly the events that were seen": "handler=plain delivery=keyed parking=ordered parking-limit= discard-key=on bad-events=on permanent-errors=on premature-events=on discard= correct= skip= backlog= long-run= long-outage= " + noFaults,
-	"A handler that has stopped for a pause runs no event":             pausing + "handler=plain delivery=keyed lag= pool= parking= poison-queue= short-hold= call=repeat bad-provider=on bad-publisher= long-outage=on slow-events=on two-handlers= two-instances= left-out= outbox= returns= backlog= " + noFaults + noFlaws,
-	"A pause is not logged as an error":                                pausing + "two-handlers= outbox= returns= backlog= " + noFaults + noFlaws,
+	"A handler that has stopped for a pause runs no event":             pausing + "with-pause= handler=plain delivery=keyed lag= pool= parking= poison-queue= short-hold= call=repeat bad-provider=on bad-publisher= long-outage=on slow-events=on two-handlers= two-instances= left-out= outbox= returns= backlog= " + noFaults + noFlaws,
+	"A pause is not logged as an error":                                pausing + "with-pause=on two-handlers= outbox= returns= backlog= " + noFaults + noFlaws,
 	"The events of an ordering key take effect in order":               "handler=ordered delivery=keyed parking=ordered bad-events=on permanent-errors=on backlog=",
 	"The outbox keeps the order of an ordering key":                    "outbox=keyed delivery=keyed parking= bad-publisher=on",
 	"The outbox keeps the order of commits":                            "outbox=plain delivery=competing",
@@ -156,5 +156,5 @@ func playAimed(t *testing.T, seeds uint64, aim string) {
 	t.Helper()
 	// Pauses and delays make a seed longer, and a discard or a final failure takes events away from the rule. Statement rollback
 	// and a careless handler change the round trips that some seeds aim at.
-	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= delays= discard-key= run-first= broker-refusals= discard-topic= statement-rollback= final-failure= "+noCarelessness+aim, new(pairs))
+	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= pause= delays= discard-key= run-first= broker-refusals= discard-topic= statement-rollback= final-failure= "+noCarelessness+aim, new(pairs))
 }

@@ -23,7 +23,7 @@ import (
 // hangTime is longer than the leases of parking and of the outbox.
 const hangTime = 12 * time.Second
 
-// stormLength is longer for a pause with the real clock, because the command alone takes 5 seconds.
+// stormLength is longer for a pause with the real clock, because instances take seconds to notice it and the resume.
 func (r *run) stormLength() time.Duration {
 	if r.has(pauses) && r.hasRealClock() {
 		return 70 * r.unit

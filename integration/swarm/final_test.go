@@ -19,7 +19,7 @@ import (
 func TestFinalFailure(t *testing.T) {
 	t.Parallel()
 	const common = "store=sqlite final-failure=on permanent-errors=on bad-events=on unavailable=on outbox=plain|keyed two-handlers=on " +
-		"backlog= parking-limit= with-pause= delays= long-run= long-outage= discard= discard-key= run-first= broker-refusals= correct= skip= "
+		"backlog= parking-limit= with-pause= pause= delays= long-run= long-outage= discard= discard-key= run-first= broker-refusals= correct= skip= "
 
 	for partner, aim := range map[string]string{
 		"poison-queue=on": "parking= errors=on conflicts=on",

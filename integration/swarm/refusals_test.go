@@ -45,7 +45,7 @@ func TestOutboxRepairs(t *testing.T) {
 			for n := uint64(0); (n < seeds || len(unused) > 0) && !t.Failed(); n++ {
 				require.Less(t, n, seeds+spareSeeds, "a command has never changed a message")
 
-				used := playInChild(t, *firstSeed+n, "store=sqlite with-pause= next-handler=on "+repairingOutbox+outbox)
+				used := playInChild(t, *firstSeed+n, "store=sqlite with-pause= pause= next-handler=on "+repairingOutbox+outbox)
 				unused = slices.DeleteFunc(unused, func(f *feature) bool { return slices.Contains(used, f.name+"=on") })
 			}
 		})
