@@ -59,7 +59,7 @@ func (p *person) watchStopped(handler string, began time.Time) {
 			p.addSpan(entry{actor: start.actor, kind: ranInPause, subject: start.subject, detail: start.detail}, began, time.Until(reported))
 		}
 	}
-	if p.broker.showsPause(handler) {
+	if !p.has(withPause) || p.broker.showsPause(handler) {
 		p.use(pauses)
 	}
 }

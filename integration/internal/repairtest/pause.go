@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -68,6 +69,25 @@ func pauseRefusesClaims(t *testing.T, d dbtest.Driver) {
 	s.run("resume", id)
 	require.NoError(t, s.commit(s.Store, id, "2"))
 	require.Zero(t, s.countTriggers())
+}
+
+// pauseLeavesOtherClaimsIntact matters on MySQL, where a trigger hides the time of a claim.
+func pauseLeavesOtherClaimsIntact(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.run("pause", "label")
+
+	tx, _, err := s.ClaimBatch(t.Context(), []idempotency.Claim{dbtest.Event, {SubscriberID: "shipping", EventID: "2", Topic: "orders"}})
+	require.NoError(t, err)
+	require.NoError(t, tx.Commit(t.Context(), []*message.Message{message.NewMessage("label", nil)}))
+
+	require.Equal(t, 1, dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_produced_message"))
+	require.Equal(t, 1, dbtest.SelectInt(t, s.Pool, "select count(distinct claimed_at) from idempotency_claim where subscriber_id = 'shipping'"))
+
+	// This is what a batch of the previous release inserts.
+	if d.Is("MySQL") {
+		s.insertClaim("shipping", "3", "orders", "1970-01-01T00:00:00.000")
+		require.Zero(t, dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_claim where claimed_at < '2001-01-01'"))
+	}
 }
 
 func pauseWaitsForOpenClaims(t *testing.T, d dbtest.Driver) {

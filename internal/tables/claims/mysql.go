@@ -148,6 +148,14 @@ func execMySQLClaim(ctx context.Context, conn tables.Conn, query string, args []
 	if err != nil {
 		return mySQLClaimResult{}, err
 	}
+
+	// Any trigger on the table, such as a pause's, keeps the ID out of the response. The addition
+	// keeps ProxySQL from answering with what it saw in that response.
+	if id == 0 {
+		if err := conn.Scan(ctx, "select 0 + last_insert_id() limit 1", nil, &id); err != nil {
+			return mySQLClaimResult{}, err
+		}
+	}
 	return decodeInsertID(id), nil
 }
 

@@ -29,8 +29,8 @@ type Statements struct {
 
 // dialect covers the parts of a pause that differ between databases.
 //
-// Every trigger runs after the insert, so duplicates don't reach it. That lets a delivery find out
-// during a pause whether a COMMIT without a response went through.
+// Every trigger lets duplicates through, so that a delivery can find out during a pause
+// whether a COMMIT without a response went through.
 type dialect interface {
 	statements(fill tables.Filler) Statements
 

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"fmt"
 	"math"
+	"strconv"
 	"strings"
 	"time"
 
@@ -12,15 +13,29 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// mySQLTrigger is the part of CREATE TRIGGER that follows the name. $1 is the subscriber ID.
+// mySQLTrigger is the part of CREATE TRIGGER that follows the name. $1 is the subscriber ID, and $2
+// and $3 are the key of the pause's row.
 //
-// The locking read sees the latest version of the row at any isolation level, and unlike a plain
-// read, it doesn't fix the handler's snapshot. The table names have no schema, because MariaDB keeps
-// the statement's text, and a dump would then create its trigger in the original database.
-var mySQLTrigger = ` after insert on idempotency_claim for each row if new.subscriber_id = $1 and ` + isOrdinary + ` then
-	if exists (select 1 from idempotency_claim force index (primary)
-		where subscriber_id = $2 and event_id = $3 lock in share mode)
-	then signal sqlstate '` + refusalState + `' set mysql_errno = ` + fmt.Sprint(refusalNumber) + `, message_text = '` + refusalText + `'; end if; end if`
+// No line may end with a semicolon, where [tables.Conn] would split the statement.
+//
+// The locking reads see the latest version of a row at any isolation level, and unlike plain reads,
+// they don't fix the handler's snapshot. The table names have no schema, because MariaDB keeps the
+// statement's text, and a dump would then create its trigger in the original database.
+//
+// While the table has a trigger, the previous release takes the time of every claim for 1970. It
+// would store that time in a batch's other claims, and retention would delete them at once. The
+// trigger runs before the insert so that it can correct them, and so has to look for duplicates.
+var mySQLTrigger = ` before insert on idempotency_claim for each row begin
+	if new.claimed_at = '1970-01-01' then set new.claimed_at = utc_timestamp(6); end if; if new.subscriber_id = $1 and ` + isOrdinary + ` then
+		if exists (` + mySQLClaim("$2", "$3") + `) then
+			if not exists (` + mySQLClaim("new.subscriber_id", "new.event_id") + `) then
+				signal sqlstate '` + refusalState + `' set mysql_errno = ` + strconv.Itoa(refusalNumber) + `,
+					message_text = '` + refusalText + `'; end if; end if; end if; end`
+
+func mySQLClaim(subscriberID, eventID string) string {
+	return "select 1 from idempotency_claim force index (primary) where subscriber_id = " + subscriberID +
+		" and event_id = " + eventID + " lock in share mode"
+}
 
 // mySQL also serves Vitess, which only gets the rows.
 type mySQL struct {
