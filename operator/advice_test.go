@@ -78,8 +78,8 @@ func TestForgetSinceReportsNoDeletionAfterAResume(t *testing.T) {
 func TestForgetSinceCautionsIfItFindsNoEvent(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	s.enforcePause(t, "shipper")
 	s.Exec(t, "insert into idempotency_claim values ('shipper', '1', '1999-01-01', 'orders')")
+	s.enforcePause(t, "shipper")
 
 	out, _ := s.answer(t, "", "forget", "shipper", since)
 

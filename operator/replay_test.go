@@ -10,7 +10,8 @@ import (
 // newReplayingSite has a replay that paused two handlers two hours ago, and has just run an event.
 func newReplayingSite(t *testing.T) *site {
 	t.Helper()
-	s := newPausedSite(t)
+	s := newQuietSite(t)
+	s.storePause(t, label)
 	s.storePause(t, "billing.capture")
 	s.Exec(t, `insert into idempotency_claim values ('(replaying) `+label+`', 'pause@0', now(), ''), ('`+label+`', '2', now(), 'orders');
 		update idempotency_claim set claimed_at = now() - interval '2 hours' where event_id = 'pause@0'`)

@@ -179,13 +179,13 @@ func TestRefusedEvent(t *testing.T) {
 			return nil
 		}))
 		slots := make(chan struct{}, 1)
-		setNeeded := contract.SlotFunc(func(isNeeded bool) {
+		setNeeded := func(isNeeded bool) {
 			if isNeeded {
 				slots <- struct{}{}
 			} else {
 				<-slots
 			}
-		})
+		}
 
 		for i := range 10 {
 			setNeeded(true)

@@ -132,8 +132,8 @@ func beginRound() {
 	<-time.After(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute + time.Millisecond)))
 }
 
-func freshPoll(t *testing.T, interval time.Duration) context.Context {
-	return background.WithPoll(t.Context(), background.NewFreshPoll(interval))
+func freshPoll(t *testing.T) context.Context {
+	return background.WithPoll(t.Context(), background.NewFreshPoll(time.Minute))
 }
 
 func name(i int) string { return fmt.Sprintf("handler-%02d", i) }

@@ -126,7 +126,7 @@ func testPollsMatchDirectLookups(t *testing.T, d dbtest.Driver) {
 	db.pool.SetMaxOpenConns(1)
 	db.addClaims("shipping", "orders", 50, day)
 	poll := func(key idempotency.Key) *idempotency.Record {
-		record, err := db.Lookup(freshPoll(t, time.Minute), key)
+		record, err := db.Lookup(freshPoll(t), key)
 		require.NoError(t, err)
 		return record
 	}
@@ -176,7 +176,7 @@ func testPollsMatchDirectLookups(t *testing.T, d dbtest.Driver) {
 		}
 	case d.Is("PostgreSQL"):
 		db.exec("alter table idempotency_claim alter topic drop not null; update idempotency_claim set topic = null")
-		require.Error(t, dbtest.ErrorOf(db.Lookup(freshPoll(t, time.Minute), keys[0])), "an unreadable pause is no resume")
+		require.Error(t, dbtest.ErrorOf(db.Lookup(freshPoll(t), keys[0])), "an unreadable pause is no resume")
 	}
 }
 
@@ -283,13 +283,13 @@ func testBacklogHidesNoLeftovers(t *testing.T, d dbtest.Driver) {
 			require.Equal(t, direct, shared)
 		}
 
-		young, err := db.Unpublished(freshPoll(t, time.Minute), "shipping", 36*time.Hour, 3)
+		young, err := db.Unpublished(freshPoll(t), "shipping", 36*time.Hour, 3)
 		require.NoError(t, err)
 		require.Empty(t, young, "another instance may still be publishing them")
 	}
 
 	search := func() error {
-		return dbtest.ErrorOf(db.Unpublished(freshPoll(t, time.Minute), "shipping", time.Hour, 3))
+		return dbtest.ErrorOf(db.Unpublished(freshPoll(t), "shipping", time.Hour, 3))
 	}
 	db.rowsRead.Store(0)
 	require.NoError(t, search())

@@ -131,7 +131,7 @@ func pauseUnderTraffic(t *testing.T, d dbtest.Driver) {
 		store := s.With(t, sqlstore.WithIsolation(level, "label")).Store
 		workers.Go(func() {
 			for ctx.Err() == nil {
-				if errors.Is(s.commit(store, "label", rand.Text()), pause.ErrRefused) {
+				if errors.Is(stores.Commit(context.WithoutCancel(ctx), store, idempotency.Claim{SubscriberID: "label", EventID: rand.Text()}), pause.ErrRefused) {
 					refusals.Add(1)
 				}
 			}

@@ -21,7 +21,7 @@ var ErrRefused = fmt.Errorf("%w, so the database refused the claim", ErrPaused)
 // goroutine either, since one of the waiting events polls for all of them.
 //
 // A Hold is also the error with which a nested handler asks its caller to do the waiting.
-type Hold struct {
+type Hold struct { //nolint:errname // It only serves as an error for nested handlers.
 	watcher      *Watcher
 	subscriberID string
 	logger       watermill.LoggerAdapter
