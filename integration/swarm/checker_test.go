@@ -88,13 +88,13 @@ func (r *run) look() *snapshot {
 	for _, row := range r.person.query("select subject, run, payload, receipt, line, earlier, failed_run from effect order by n") {
 		c := s.courses[row[0]]
 		s.committed = append(s.committed, c.subject)
-		c.effects = append(c.effects, effect{row[0], row[1], row[2], row[3], row[4], must(strconv.Atoi(row[5])), row[6]})
+		c.effects = append(c.effects, effect{row[0], strings.TrimSuffix(row[1], replaySuffix), row[2], row[3], row[4], must(strconv.Atoi(row[5])), row[6]})
 	}
 	for _, row := range r.person.query("select subject from notice") {
 		s.courses[row[0]].notices++
 	}
 	for _, row := range r.person.query("select subject, run from last_step") {
-		s.courses[row[0]].lastSteps = append(s.courses[row[0]].lastSteps, row[1])
+		s.courses[row[0]].lastSteps = append(s.courses[row[0]].lastSteps, strings.TrimSuffix(row[1], replaySuffix))
 	}
 	for _, row := range r.person.query("select subject, role from stock") {
 		s.courses[row[0]].stock = append(s.courses[row[0]].stock, row[1])

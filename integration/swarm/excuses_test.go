@@ -225,11 +225,12 @@ func (r *run) mayMissPause(e entry) bool {
 }
 
 // isInOrder reports whether the manual promises that the event takes effect in the order of its ID. A twin was sent later than that.
-// run-first takes only the moved event out of order, as operate.md says.
+// run-first takes only the moved event out of order, as operate.md says. A replay leaves a final failure's rows in place, as replay.md says.
 func (s *snapshot) isInOrder(subject string) bool {
 	c := s.courses[subject]
 	isTwin := c.hasTwin() && slices.ContainsFunc(c.effects, func(e effect) bool { return e.payload != original })
-	return s.keepsOrder() && !isTwin && !s.mayBeLate(subject) && !s.saw(ranFirst, subject)
+	isLeftInPlace := c.isClosed() && s.usedSoFar().has(replays) && strings.HasPrefix(subject, replayedHandler+"/")
+	return s.keepsOrder() && !isTwin && !isLeftInPlace && !s.mayBeLate(subject) && !s.saw(ranFirst, subject)
 }
 
 // mayBeLate reports whether the event was a dead letter, and was then sent again or had its ack lost. A dead letter leaves no claim,

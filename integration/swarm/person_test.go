@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -18,6 +19,8 @@ type person struct {
 	*process
 	// deadLetters counts those that the person has looked at.
 	deadLetters int
+	// busy is for [person.alone].
+	busy sync.Mutex
 }
 
 func (r *run) newPerson() *person {

@@ -29,7 +29,7 @@ var (
 	firstSeed      = flag.Uint64("seed", 1, "the first seed, or 0 for a new one")
 	wanted         = flag.String("with", "", "values that replace those of features, as in 'parking= call=plain|find'")
 	reportsPairs   = flag.Bool("pairs", true, "log the pairs of features that have not met")
-	replay         = flag.Uint64("replay", 0, "a single seed to run in this process")
+	singleSeed     = flag.Uint64("replay", 0, "a single seed to run in this process")
 	failures       = flag.String("failures", filepath.Join(os.TempDir(), "swarm-failures"), "the folder that keeps the report and the history of each failed seed")
 	historyFile    = flag.String("history", "", "the file for the history of -replay")
 	// A goroutine that waits for a mutex stops the simulated clock, so only the real one can end such a run.
@@ -50,8 +50,8 @@ func fixedSeeds() uint64 {
 var verdict = regexp.MustCompile(`(?m)^all rules hold; used: (.*)$`)
 
 func TestSwarm(t *testing.T) {
-	if *replay != 0 {
-		playHere(t, *replay)
+	if *singleSeed != 0 {
+		playHere(t, *singleSeed)
 		return
 	}
 	first := *firstSeed
@@ -196,6 +196,7 @@ func (p *pairs) checkRepairs(t *testing.T, first, seeds uint64, wanted string) {
 	for pair, many := range map[[2]string]int{
 		{"store=sqlite", "pause=on"}: 5, {"server=kafka", "pause=on"}: 5, {"server=rabbitmq", "pause=on"}: 5, {"parking=ordered", "discard-key=on"}: 12,
 		{"final-failure=on", "permanent-errors=on"}: 30, {"parking=ordered", "run-first=on"}: 12,
+		{"store=pgx", "replay=on"}: 12, {"store=sql", "replay=on"}: 12,
 	} {
 		drawn := 0
 		for seed := first; seed < first+seeds; seed++ {
