@@ -99,12 +99,13 @@ func (postgreSQL) statements(fill tables.Filler) Statements {
 // pgSelfWait is [Statements.selfWait]. The blocked session is most likely the handler's second
 // connection if it comes from the same host, began waiting after the transaction's last statement,
 // and has no claim of its own in progress, which would show as a RowExclusiveLock on the claim
-// table.
+// table. A pause or a replay waits for handlers on purpose, often from the service's own host.
 const pgSelfWait = `select waiting.query, own.query
 			from pg_stat_activity own
 			join pg_stat_activity waiting on waiting.datid = own.datid and waiting.client_addr is not distinct from own.client_addr
 				and waiting.wait_event_type = 'Lock' and waiting.query_start > own.state_change
 			where own.xact_start = $1 and own.state = 'idle in transaction' and own.pid = any(pg_blocking_pids(waiting.pid))
+				and waiting.query !~ 'idempotency_(pause|replay)'
 				and not exists (select from pg_locks l
 					where l.pid = waiting.pid and l.relation = to_regclass('{schema}idempotency_claim') and l.mode = 'RowExclusiveLock')
 			limit 1`

@@ -140,7 +140,7 @@ func testSelfWait(t *testing.T, open Open) {
 	insert := "insert into " + s.Schema + ".label values (1)"
 	require.NoError(t, s.handle(tx, insert))
 	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan struct{}, 2)
+	ended := make(chan struct{}, 3)
 	look := tx.(interface {
 		SelfWait(ctx context.Context) error
 	}).SelfWait
@@ -155,6 +155,17 @@ func testSelfWait(t *testing.T, open Open) {
 	awaitLock("%" + s.Schema + ".idempotency_claim%")
 	require.NoError(t, look(t.Context()))
 
+	operator := pgtest.Pool(t, 1)
+	addTrigger := "create trigger idempotency_pause_1 before update on " + s.Schema + ".idempotency_claim " +
+		"for each row execute function suppress_redundant_updates_trigger()"
+	go func() {
+		// So does an operator who pauses a handler.
+		_, _ = operator.Exec(ctx, addTrigger)
+		ended <- struct{}{}
+	}()
+	awaitLock(addTrigger)
+	require.NoError(t, look(t.Context()))
+
 	second := insert + " -- on another connection"
 	go func() {
 		_, _ = s.beside.Exec(ctx, second)
@@ -166,6 +177,7 @@ func testSelfWait(t *testing.T, open Open) {
 	require.ErrorContains(t, err, fmt.Sprintf("%q is waiting for a lock", second))
 	require.ErrorContains(t, err, fmt.Sprintf("whose last statement was %q", insert))
 	cancel()
+	<-ended
 	<-ended
 	<-ended
 }
