@@ -21,7 +21,7 @@ type Replay struct {
 // State describes the replay. The text continues a sentence that starts with the handler's name.
 func (r Replay) State() string {
 	return "has an unfinished replay, which started at " + display.ExactTime(r.StartedAt) + ". " +
-		"Until the replay ends, the handler's rows may be incomplete and paused handlers can't be resumed."
+		"Until the replay ends, the handler's rows may be incomplete, so leave any paused handlers paused."
 }
 
 // Advice introduces [Replay.Commands].
@@ -49,7 +49,7 @@ func (l *Lists) PauseState(paused PausedHandler) string {
 	return "has been paused since " + display.ExactTime(paused.PausedAt) + "."
 }
 
-// readReplays returns the replays that keep any of the pauses from ending.
+// readReplays returns the unfinished replays, which only matter to a lookup that shows pauses.
 func (f Finder) readReplays(ctx context.Context, pauses []PausedHandler) []Replay {
 	if len(pauses) == 0 {
 		return nil

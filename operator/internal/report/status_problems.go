@@ -92,7 +92,7 @@ func (s *Status) Problems() problemList {
 		list.add(problemReplay, replay.SubscriberID, 1)
 	}
 	for _, paused := range s.Pauses {
-		// Nobody can do anything about a pause until the replay has ended.
+		// Pauses are meant to last until the replay has ended.
 		if len(s.Replays) == 0 && (paused.IsBeingIgnored() || paused.isLong()) {
 			list.add(problemPause, paused.SubscriberID, 1)
 		}
