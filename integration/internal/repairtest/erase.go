@@ -84,11 +84,12 @@ func replayErasure(t *testing.T, s *service) {
 	t.Helper()
 	dbtest.ExecuteAll(t, s.Pool, tablestest.ReplayTables, `
 		insert into idempotency_replay (id, subscriber_id, ended_at, plan) values
-			(3, 'label', now(), '{"undo": "kari@example.com"}'), (4, 'label', null, '{"undo": "ola@example.com"}');
+			(3, 'label', now(), '{"undo_sql": "kari@example.com"}'), (4, 'label', null, '{"undo_sql": "ola@example.com"}');
 		insert into idempotency_replay_event (replay_id, event_id) values (3, 'signed-up/kari@example.com'), (3, 'signed-up/ola@example.com');
-		insert into idempotency_replay_copy (replay_id, id, old_row, new_row, changes) values
-			(3, 1, '(kari@example.com)', null, null), (3, 2, null, '(kari@example.com)', null),
-			(3, 3, '()', null, '["kari@example.com"]'), (3, 4, '(ola@example.com)', null, null)`)
+		insert into idempotency_replay_copy (replay_id, id, old_row, new_row, changes, part) values
+			(3, 1, '(kari@example.com)', null, null, null), (3, 2, null, '(kari@example.com)', null, null),
+			(3, 3, '()', '()', '["kari@example.com"]', null), (3, 4, '1', '2', null, 'welcome/kari@example.com'),
+			(3, 5, '(ola@example.com)', null, null, null)`)
 	count := func(table string) int { return dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_"+table) }
 
 	dbtest.ExecuteAll(t, s.Pool, manualtest.Block(t, "sql", "idempotency_replay_copy", "kari@example.com"))
