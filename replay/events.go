@@ -1,6 +1,7 @@
 package replay
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -111,12 +112,12 @@ func (c *command) runEvent(ctx context.Context, g *guard, e *listedEvent, msg *m
 			// A filter must have dropped the event the first time too.
 			c.filtered++
 			return nil
-		case d.isDuplicate:
-			if isFreed, err := c.freeClaim(ctx, e.id); !isFreed {
-				return err
-			}
+		case d.err == nil && !d.isDuplicate:
+			return nil
 		default:
-			return d.err
+			if isFreed, err := c.freeClaim(ctx, e.id); !isFreed {
+				return cmp.Or(d.err, err)
+			}
 		}
 	}
 }

@@ -246,6 +246,21 @@ func TestDiscardingAConflictDoesntSkipTheUndoneEvent(t *testing.T) {
 	s.requireRight()
 }
 
+func TestNestedHandlerStopsTheReplay(t *testing.T) {
+	t.Parallel()
+	s := newShop(t).incident()
+
+	idem, err := idempotency.New(s.store, idempotency.WithSubscriberID(handler))
+	require.NoError(t, err)
+	nested := idem.Middleware(func(*message.Message) ([]*message.Message, error) { return nil, nil })
+	s.before = func(msg *message.Message) error {
+		_, err := nested(message.NewMessageWithContext(msg.Context(), "part of "+msg.UUID, nil))
+		return err
+	}
+
+	s.stops(whole, "passes another event")
+}
+
 func TestFailedEventIsntDeadLettered(t *testing.T) {
 	t.Parallel()
 	s := newShop(t).incident()

@@ -3,6 +3,7 @@ package delivery
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/contract"
@@ -10,7 +11,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/core/rerun"
 	"github.com/watermill-idempotency/idempotency/internal/core/retry"
+	"github.com/watermill-idempotency/idempotency/internal/fault"
 	"github.com/watermill-idempotency/idempotency/internal/limits"
 	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
@@ -22,6 +25,11 @@ func (d *delivery) attemptWhenResumed() attemptResult {
 		result := d.attempt()
 		if !errors.Is(result.err, pause.ErrRefused) || d.calls.HasPending() {
 			return result
+		}
+
+		// Only a nested handler's claim is refused in a replay, whose pause doesn't end by waiting.
+		if d.replay != nil {
+			return failed(fault.Handler, fmt.Errorf("%w: the handler passes another event to a protected handler", rerun.ErrStopped))
 		}
 
 		// A nested handler may have another subscriber ID, so its error brings its own hold.

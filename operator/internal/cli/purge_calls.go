@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/watermill-idempotency/idempotency/internal/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/tables/ledger"
 	"github.com/watermill-idempotency/idempotency/operator/internal/change"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -35,7 +36,7 @@ func (c *cli) PurgeCalls(ctx context.Context) error {
 		}
 	}
 
-	count, err := calls.Execute(ctx, osUserName())
+	count, err := calls.Execute(ctx, cmdline.UserName())
 	if err == nil {
 		c.printPurge("Deleted", calls, count)
 	} else if count.Deleted > 0 {

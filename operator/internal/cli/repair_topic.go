@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/watermill-idempotency/idempotency/internal/cmdline"
 	"github.com/watermill-idempotency/idempotency/operator/internal/change"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
@@ -53,7 +54,7 @@ func (c *cli) RepairTopic(ctx context.Context) error {
 		}
 	}
 
-	changed, newer, err := d.Execute(ctx, osUserName())
+	changed, newer, err := d.Execute(ctx, cmdline.UserName())
 	fmt.Fprintf(c.out, "%s %s.\n", verbs.result, display.Plural(changed, "message"))
 	if err != nil {
 		return fmt.Errorf("%w; to finish, run the command again", err)
