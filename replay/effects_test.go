@@ -3,6 +3,7 @@ package replay_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -96,16 +97,17 @@ func TestReplayRepeatsNoCall(t *testing.T) {
 	s.stops(whole, "--accept-changed-requests")
 
 	s.sql("update idempotency_call set answer = null where key = 'o-06'; delete from idempotency_call where key = 'o-10'")
-	s.stops("--accept-changed-requests", `"charge/o-06" has no response`)
+	_, err := s.run(t.Context(), strings.NewReader("yes\n"), "")
+	require.ErrorContains(t, err, `"charge/o-06" has no response`)
 	s.sql("update idempotency_call set answer = '100' where key = 'o-06'")
-	s.stops("", "--allow-new-calls")
+	s.stops("--accept-changed-requests", "--allow-new-calls")
 	require.Equal(t, int64(12), charges.Load())
 
 	out := s.succeeds("--allow-new-calls")
 
 	s.requireRight()
 	require.Equal(t, int64(13), charges.Load())
-	require.Contains(t, out, "6 calls were made with another request")
+	require.Contains(t, out, "6 calls were made with a different request")
 	require.Contains(t, out, "charge/o-03: sent 100, but should have sent 1")
 }
 

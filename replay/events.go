@@ -25,6 +25,9 @@ const callSource = "idempotency_call"
 // the user can then change any flag.
 var errUnsafeStart = errors.New("the first event showed that the replay isn't safe")
 
+var errChangedRequest = errors.New("was made with a different request; if your fix changes it on purpose, " +
+	"add --accept-changed-requests to use the saved responses and get a list of the differences")
+
 var errNotDelivered = errors.New("other middleware didn't pass the event on to the handler; " +
 	"leave out middleware such as Deduplicator or InstantAck when you run the command")
 
@@ -80,7 +83,7 @@ func (c *command) runEvent(ctx context.Context, g *guard, e *listedEvent, msg *m
 		d := &delivery{command: c, guard: g, event: e, err: errNotDelivered}
 
 		attempt := msg.Copy()
-		attempt.SetContext(rerun.WithEvent(msg.Context(), d))
+		attempt.SetContext(rerun.WithEvent(msg.Context(), d)) //nolint:contextcheck // The message has its own context.
 		if payload, ok := c.payloads[e.id]; ok {
 			attempt.Payload = payload
 		}
@@ -104,6 +107,13 @@ func (c *command) runEvent(ctx context.Context, g *guard, e *listedEvent, msg *m
 				return err
 			}
 			g.accept(overwrite)
+		case errors.Is(d.refusal, errChangedRequest) && !c.isConfirmed:
+			bar.end()
+			c.printf("The call %q was made with a different request than the fixed handler's.\n", d.call)
+			if !c.ask(ctx, "Use the saved response of every such call, and list the differences at the end?") {
+				return d.refusal
+			}
+			c.record.AcceptsRequests = true
 		case d.refusal != nil:
 			return d.refusal
 		case d.err != nil && ctx.Err() != nil:
@@ -140,6 +150,9 @@ type delivery struct {
 
 	// refusal is set once the replay has stopped the delivery. The handler can't swallow it.
 	refusal error
+
+	// call is the ID of the call that errChangedRequest is about.
+	call string
 
 	// role is the database role that the event began with.
 	role string
@@ -222,8 +235,8 @@ func (d *delivery) Respond(
 	case isSame(saved, request):
 		return response, nil
 	case !d.record.AcceptsRequests:
-		return nil, d.refuse(fmt.Errorf("the call %q was made with another request; if your fix changes it on purpose, "+
-			"add --accept-changed-requests to use the saved responses and get a list of the differences", id))
+		d.call = id
+		return nil, d.refuse(fmt.Errorf("the call %q %w", id, errChangedRequest))
 	}
 
 	return response, d.db.transact(ctx, func(tx txn) error {

@@ -18,13 +18,13 @@ const usage = `Usage:
   replay SUBSCRIBER                        continue an unfinished replay
   replay SUBSCRIBER --put-back             give up an unfinished replay
 
-Name each table that the handler writes to, repeating the flags as needed:
+Cover each table that the handler writes to with one of these, repeating them as needed:
   --table TABLE       remove the rows whose event_id column names one of the events. Don't use it
                       for a table whose event_id gets updated
-  --overwrites TABLE  the handler updates the table, and running an event again does no harm
-  --undo-sql FILE     SQL that reverses other writes, such as increments. It runs first, and finds
+  --overwrites TABLE  the handler only sets values, as in x = 5, so running it again does no harm
+  --undo-sql FILE     SQL that reverses other writes, such as x = x + 5. It runs first, and finds
                       the events in removed_claim and each TABLE's rows in removed_TABLE
-  --adds-to TABLE     events may add to the table a second time, as they may to an audit log
+  --unchecked TABLE   let the events' writes count twice, which may be fine for an audit log
 
 Other flags:
   --accept-changed-requests  use a call's saved response even if its request has changed
@@ -51,7 +51,7 @@ type plan struct {
 
 	Tables     []string `json:"tables"`
 	Overwrites []string `json:"overwrites"`
-	AddsTo     []string `json:"adds_to"`
+	Unchecked  []string `json:"unchecked"`
 	UndoSQL    string   `json:"undo_sql"`
 
 	AcceptsRequests bool `json:"accept_changed_requests"`
@@ -80,7 +80,7 @@ func parse(args []string, out io.Writer) (request, error) {
 	for len(args) > 0 {
 		if err := flags.Parse(args); err != nil {
 			if errors.Is(err, flag.ErrHelp) {
-				fmt.Fprint(out, usage)
+				_, _ = fmt.Fprint(out, usage)
 			}
 			return request{}, fmt.Errorf("%w; see --help", err)
 		}
@@ -113,7 +113,7 @@ func (r *request) flagSet() *flag.FlagSet {
 		return err
 	})
 
-	lists := map[string]*[]string{"table": &p.Tables, "overwrites": &p.Overwrites, "adds-to": &p.AddsTo}
+	lists := map[string]*[]string{"table": &p.Tables, "overwrites": &p.Overwrites, "unchecked": &p.Unchecked}
 	for name, list := range lists {
 		flags.Func(name, "", func(table string) error {
 			*list = append(*list, table)

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
@@ -201,10 +202,15 @@ func (d *delivery) probe(ctx context.Context, tx txn, suspects []column, handle 
 	stopped := d.refuse(errProbed)
 
 	changes, err := d.repeat(ctx, tx, handle)
+	if sqlstate.Of(err) == foreignKeyViolation && len(d.guard.tables) > 0 {
+		// The user's SQL removes the children of the event's rows, so the next probe leaves them all.
+		d.guard.tables = nil
+		return stopped
+	}
 	if err != nil {
 		d.guard.isUnsafe = true
 		d.refusal = fmt.Errorf("can't check that writing to %s twice does no harm, because the event's second run failed; "+
-			"reverse the first runs with --undo-sql, or add --adds-to %[1]s if you're sure: %w", suspects[0].table, err)
+			"reverse the first runs with --undo-sql, or add --unchecked %[1]s if the handler adds to none of its values: %w", suspects[0].table, err)
 		return stopped
 	}
 
@@ -229,7 +235,7 @@ func (d *delivery) probe(ctx context.Context, tx txn, suspects []column, handle 
 
 			d.guard.isUnsafe = true
 			d.refusal = fmt.Errorf("each run of an event %s again, so the replay would count it twice; "+
-				"reverse the first runs with --table or --undo-sql, or add --adds-to %s if that does no harm", what, col.table)
+				"reverse the first runs with --table or --undo-sql, or add --unchecked %s if counting twice does no harm", what, col.table)
 			break
 		}
 		d.guard.probed[col] = true

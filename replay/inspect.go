@@ -69,7 +69,7 @@ func (c *command) inspectTable(ctx context.Context, tx txn, t *tablePreview, eve
 		return fmt.Errorf("find the events' rows in %s: %w", t.name, err)
 	}
 
-	if !c.record.IsRebuild && !slices.Contains(c.record.AddsTo, t.name) {
+	if !c.record.IsRebuild && !slices.Contains(c.record.Unchecked, t.name) {
 		if err := c.checkInserted(ctx, tx, t); err != nil {
 			return err
 		}
@@ -119,7 +119,7 @@ func (c *command) checkInserted(ctx context.Context, tx txn, t *tablePreview) er
 
 func lastWriterError(table string) error {
 	return fmt.Errorf("the handler seems to put its event's ID in existing rows of %s, so removing them would lose earlier events' work; "+
-		"start again with --overwrites or --undo-sql instead of --table, or with --rebuild; if it doesn't, add --adds-to %[1]s", table)
+		"start again with --overwrites or --undo-sql instead of --table, or with --rebuild; if it doesn't, add --unchecked %[1]s", table)
 }
 
 // checkForgottenTables fails if some of the latest events have left rows that the undo doesn't cover.
@@ -131,7 +131,7 @@ func (c *command) checkForgottenTables(ctx context.Context, tx txn, p *preview) 
 		return err
 	}
 
-	covered := union(c.record.Overwrites, c.record.AddsTo, c.record.UndoTables)
+	covered := union(c.record.Overwrites, c.record.Unchecked, c.record.UndoTables)
 	if c.record.IsRebuild {
 		covered = union(covered, c.record.Tables)
 	}
@@ -175,8 +175,8 @@ func (c *command) checkForgottenTables(ctx context.Context, tx txn, p *preview) 
 }
 
 func unnamedTablesError(tables []string) error {
-	return fmt.Errorf("the handler also writes to %q; for each table, add --table if the handler inserts its rows, "+
-		"--overwrites if it updates them, or --undo-sql if it increments them", union(tables))
+	return fmt.Errorf("the handler also writes to %s; for each table, add --table if the handler inserts rows with an event_id, "+
+		"--overwrites if it only sets values (x = 5), or else --undo-sql, as for x = x + 5", strings.Join(union(tables), ", "))
 }
 
 // checkUndoSQL fails if the user's SQL has reset a value that other code may have set. Subtracting from a

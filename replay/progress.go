@@ -80,5 +80,5 @@ func (p *progress) draw(isLast bool) {
 	if isLast || !p.isTerminal {
 		line += "\n"
 	}
-	fmt.Fprint(p.out, line)
+	_, _ = fmt.Fprint(p.out, line)
 }

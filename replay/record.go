@@ -88,15 +88,15 @@ type notes struct {
 
 // written lists all the tables that the handler may write to.
 func (n notes) written() []string {
-	return union(n.Tables, n.Overwrites, n.AddsTo, n.UndoTables)
+	return union(n.Tables, n.Overwrites, n.Unchecked, n.UndoTables)
 }
 
 // checked lists the tables whose old rows neither the undo nor the user has accounted for.
 func (n notes) checked() []string {
 	if n.IsRebuild {
-		return without(n.Overwrites, n.Tables, n.AddsTo, n.UndoTables)
+		return without(n.Overwrites, n.Tables, n.Unchecked, n.UndoTables)
 	}
-	return without(union(n.Overwrites, n.Tables), n.AddsTo, n.UndoTables)
+	return without(union(n.Overwrites, n.Tables), n.Unchecked, n.UndoTables)
 }
 
 // load reads the database's unfinished replay, if it has one.
@@ -134,7 +134,7 @@ func (c *command) load(ctx context.Context) error {
 func (c *command) adoptPlan(ctx context.Context) error {
 	return c.db.transact(ctx, func(tx txn) error {
 		flags, stored := c.flags, &c.record.plan
-		for _, names := range []*[]string{&flags.Tables, &flags.Overwrites, &flags.AddsTo} {
+		for _, names := range []*[]string{&flags.Tables, &flags.Overwrites, &flags.Unchecked} {
 			if err := resolveTables(ctx, tx, *names); err != nil {
 				return err
 			}
@@ -158,7 +158,7 @@ func (c *command) adoptPlan(ctx context.Context) error {
 		}
 
 		stored.Overwrites = union(stored.Overwrites, flags.Overwrites)
-		stored.AddsTo = union(stored.AddsTo, flags.AddsTo)
+		stored.Unchecked = union(stored.Unchecked, flags.Unchecked)
 		stored.AcceptsRequests = stored.AcceptsRequests || flags.AcceptsRequests
 		stored.AllowsNewCalls = stored.AllowsNewCalls || flags.AllowsNewCalls
 		stored.DiscardsChanges = stored.DiscardsChanges || flags.DiscardsChanges

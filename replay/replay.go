@@ -139,12 +139,16 @@ func findDatabase(ctx context.Context, router *message.Router) (database, error)
 func (c *command) startRouter(ctx context.Context, router *message.Router) (stop func(), err error) {
 	c.session = rerun.Session{SubscriberID: c.subscriberID, History: c.history}
 
-	stopped := make(chan error, 1)
-	go func() { stopped <- router.Run(rerun.WithSession(context.WithoutCancel(ctx), &c.session)) }()
+	var runErr error
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		runErr = router.Run(rerun.WithSession(context.WithoutCancel(ctx), &c.session))
+	}()
 
 	select {
-	case err := <-stopped:
-		return nil, errors.Join(errors.New("the router didn't start"), err)
+	case <-stopped:
+		return nil, errors.Join(errors.New("the router didn't start"), runErr)
 	case <-router.Running():
 	}
 
@@ -242,9 +246,10 @@ func (c *command) begin(ctx context.Context) (*eventList, error) {
 		}
 	}
 	if !c.isConfirmed && !c.ask(ctx, "Start the replay?") {
-		return nil, errors.New("the replay wasn't confirmed; type yes, or add --yes")
+		return nil, errors.New("the replay wasn't confirmed (a script can add --yes)")
 	}
 
+	c.printf("If you interrupt this command, the handlers stay paused until you run it again.\n")
 	if err := c.pause(ctx, others...); err != nil {
 		return nil, err
 	}
@@ -325,5 +330,5 @@ func (c *command) ask(ctx context.Context, question string) bool {
 
 // printf escapes what it prints, since event IDs and rows could otherwise control the terminal.
 func (c *command) printf(format string, args ...any) {
-	fmt.Fprint(c.out, cmdline.Escape(fmt.Sprintf(format, args...), nil))
+	_, _ = fmt.Fprint(c.out, cmdline.Escape(fmt.Sprintf(format, args...), nil))
 }

@@ -15,10 +15,10 @@ func (c *command) printPlan(events *eventList, p *preview, others []string) {
 		step("Pause the other handlers until the end: %s.", strings.Join(others, ", "))
 	}
 	if c.record.UndoSQL != "" {
-		step("Run your SQL, which writes to %q.", c.record.UndoTables)
+		step("Run your SQL, which writes to %s.", strings.Join(c.record.UndoTables, ", "))
 	}
 	for _, t := range p.tables {
-		step("Move %d rows of %s to a copy.", t.rows, t.name)
+		step("Move %d rows of %s to a copy. Their replacements get new serial IDs.", t.rows, t.name)
 		if without := int64(len(events.inOrder)) - t.events; without > 0 {
 			step("  %d events have no row there. If other code deleted their rows, the replay brings them back.", without)
 		}
@@ -34,8 +34,11 @@ func (c *command) printPlan(events *eventList, p *preview, others []string) {
 	if events.finalFailures > 0 {
 		step("Leave out %d final failures (see docs/guides/failures.md#recover-from-a-flood-of-final-failures).", events.finalFailures)
 	}
-	if updated := union(c.record.Overwrites, c.record.AddsTo); len(updated) > 0 {
-		step("Let the events write to %s again, and keep a copy of what they change.", strings.Join(updated, ", "))
+	if len(c.record.Overwrites) > 0 {
+		step("Let the events overwrite values in %s, and keep a copy of the old ones.", strings.Join(c.record.Overwrites, ", "))
+	}
+	if len(c.record.Unchecked) > 0 {
+		step("Write to %s without any checks. Whatever the events add there may COUNT TWICE.", strings.Join(c.record.Unchecked, ", "))
 	}
 	step("Drop the messages that the handler returns or gives the outbox, and skip AfterCommit callbacks.")
 	step("Give Call.Once its saved responses.")
@@ -66,13 +69,13 @@ func (c *command) finish(ctx context.Context) error {
 		}
 
 		emptied, err := texts(ctx, tx, `select source from {schema}idempotency_replay_copy where replay_id = $1 and source = any($2::text[])
-			group by source having bool_and(old_row is not null)`, c.record.ID, without(c.record.Tables, c.record.AddsTo))
+			group by source having bool_and(old_row is not null)`, c.record.ID, without(c.record.Tables, c.record.Unchecked))
 		if err != nil {
 			return err
 		}
 		if len(emptied) > 0 {
 			return fmt.Errorf("the events have inserted no rows in place of those that were removed from %s; "+
-				"if that's right, add --adds-to %[1]s", emptied[0])
+				"if that's right, add --unchecked %[1]s", emptied[0])
 		}
 
 		if c.record.Overtaking, err = c.countOvertaking(ctx, tx); err != nil {
@@ -130,7 +133,7 @@ func (c *command) printResult(ctx context.Context) error {
 		c.printf("  %s: %d rows removed, %d inserted, %d updates\n", r.Source, r.Removed, r.Inserted, r.Updated)
 	}
 	if c.hasDroppedMessages {
-		c.printf("The handler's messages weren't published again. If the first ones were wrong, " +
+		c.printf("The handler's messages weren't published again, so their consumers still have the old values. If those are wrong, " +
 			"see docs/guides/recover.md#correct-other-services.\n")
 	}
 	if c.filtered > 0 {
@@ -141,7 +144,8 @@ func (c *command) printResult(ctx context.Context) error {
 	}
 
 	if len(calls) > 0 {
-		c.printf("%d calls were made with another request. Settle the differences with the provider:\n", calls[0].Total)
+		c.printf("%d calls were made with a different request than the fixed handler's. "+
+			"Settle the differences with the provider, unless you did after an earlier replay. The first %d are:\n", calls[0].Total, len(calls))
 		for _, call := range calls {
 			c.printf("  %s: sent %.300s, but should have sent %.300s\n", call.Part, call.Saved, call.Changed)
 		}

@@ -238,8 +238,8 @@ func TestTableThatALaterEventWritesCanBeAdded(t *testing.T) {
 	}
 
 	s.stops(whole, ".log")
-	s.stops("--overwrites log", "--adds-to")
-	s.succeeds("--adds-to log")
+	s.stops("--overwrites log", "--unchecked")
+	s.succeeds("--unchecked log")
 
 	s.requireRight()
 	require.Equal(t, "1", s.value("select count(*) from log"))
@@ -304,11 +304,11 @@ func TestTablesThatTriggersMaintain(t *testing.T) {
 	wrong := s.incident().table("revenue")
 
 	s.refuses(whole, "revenue")
-	s.stopAt("o-07", whole+" --adds-to revenue")
+	s.stopAt("o-07", whole+" --unchecked revenue")
 	s.succeeds("--put-back")
 	require.Equal(t, wrong, s.table("revenue"))
 
-	s.succeeds(whole + " --adds-to revenue")
+	s.succeeds(whole + " --unchecked revenue")
 	require.Equal(t, "(78)", s.table("revenue"))
 }
 
@@ -333,6 +333,8 @@ func TestPutBackKeepsOtherCodesChanges(t *testing.T) {
 func TestUndoSQLRemovesRowsWithoutEventIDs(t *testing.T) {
 	t.Parallel()
 	s := newShop(t).incident()
+	s.sql("alter table item drop constraint item_label_id_fkey, add foreign key (label_id) references label")
+	s.sql("alter table label drop constraint label_event_id_key")
 
 	undo := "\ufeff-- It's \\ saved on Windows. {schema}\r\n" + resetCustomers + `;
 		delete from item where label_id in (select id from label join removed_claim using (event_id));`

@@ -183,7 +183,7 @@ func (s *shop) router(sub message.Subscriber) (_ *message.Router, shutDown func(
 	if s.publisher != nil {
 		publisher, err := outbox.Open(s.t.Context(), idem, &s.published, outbox.WithDelays())
 		require.NoError(s.t, err)
-		s.publisher, shutDown = publisher, func() { publisher.Shutdown() }
+		s.publisher, shutDown = publisher, func() { require.NoError(s.t, publisher.Shutdown()) }
 	}
 
 	router := message.NewDefaultRouter(s.log.Logger())
@@ -247,7 +247,7 @@ func (s *shop) run(ctx context.Context, input io.Reader, line string) (string, e
 	}
 	args := append([]string{handler}, strings.Fields(strings.ReplaceAll(line, "SINCE", s.since))...)
 
-	router, shutDown := s.router(unusable{})
+	router, shutDown := s.router(unusable{}) //nolint:contextcheck // Only the command is canceled.
 	defer shutDown()
 
 	var out bytes.Buffer

@@ -175,7 +175,8 @@ func (c *command) matchOf(ctx context.Context, tx txn, table string) (string, er
 		return "", err
 	}
 	if types["event_id"] == "" {
-		return "", fmt.Errorf("%s has no event_id column; remove its rows with --undo-sql instead of --table, or use --rebuild", table)
+		return "", fmt.Errorf("%s has no event_id column, so --table can't find its rows; reverse the handler's writes with --undo-sql instead, "+
+			"by deleting what it inserted and subtracting what it added", table)
 	}
 
 	// Converting the IDs rather than the column lets an index on the column help.
@@ -259,9 +260,9 @@ func (c *command) removeRows(ctx context.Context, tx txn, p *preview) error {
 		counts[t.name] -= removed[i]
 	}
 	for table, n := range counts {
-		if n > 0 && !slices.Contains(c.record.AddsTo, table) {
+		if n > 0 && !slices.Contains(c.record.Unchecked, table) {
 			return fmt.Errorf("removing the rows would change %d other rows in %s, through a foreign key or a trigger; "+
-				"if that does no harm, add --adds-to %[2]s; %s", n, table, referencedAdvice)
+				"if that does no harm, add --unchecked %[2]s; %s", n, table, referencedAdvice)
 		}
 	}
 	return nil

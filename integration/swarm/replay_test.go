@@ -93,7 +93,7 @@ func (p *person) replay(*feature) {
 }
 
 func (p *person) replayPlan(since string) []string {
-	args := []string{"--since", since, "--adds-to", "scratch"}
+	args := []string{"--since", since, "--unchecked", "scratch"}
 	for _, table := range replayedTables {
 		args = append(args, "--table", table)
 	}
