@@ -70,12 +70,13 @@ func TestHelpWithoutAKnownCommandListsThemAll(t *testing.T) {
 func TestUsageErrorsAreShort(t *testing.T) {
 	t.Parallel()
 	for line, want := range map[string]string{
-		"retyr":          `unknown command "retyr"`,
-		"help retyr":     `unknown command "retyr"`,
-		"retry billing":  "Usage:\n  idempotency retry SUBSCRIBER ID",
-		"event":          "Usage:\n  idempotency event ID",
-		"status --force": "-force; pass --help",
-		"migrate":        `unknown command "migrate"`,
+		"retyr":              `unknown command "retyr"`,
+		"help retyr":         `unknown command "retyr"`,
+		"retry billing":      "Usage:\n  idempotency retry SUBSCRIBER ID",
+		"event":              "Usage:\n  idempotency event ID",
+		"status --force":     "-force; pass --help",
+		"replay a --table b": "your service's own binary",
+		"migrate":            `unknown command "migrate"`,
 	} {
 		_, err := help(t, strings.Fields(line)...)
 

@@ -50,6 +50,10 @@ func (l *Line) Arg(i int) string {
 }
 
 func (p program) parse(args []string) (*Line, error) {
+	if len(args) > 0 && args[0] == "replay" {
+		return nil, errors.New("replay runs in your service's own binary; see docs/guides/replay.md")
+	}
+
 	flags, words, flagErr := parseFlags(cmdline.Decode(args))
 	if len(words) > 0 && words[0] == "help" {
 		if len(words) > 1 && words[1] != "help" && p.find(words[1]) == nil {
