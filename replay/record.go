@@ -262,7 +262,7 @@ func (c *command) pause(ctx context.Context, subscriberIDs ...string) error {
 		return err
 	}
 
-	c.printf("Pausing %s.\n", strings.Join(union(subscriberIDs), ", "))
+	c.printf("Pausing %s, after the events in progress.\n", strings.Join(union(subscriberIDs), ", "))
 	return c.db.Pauses.Pause(ctx, subscriberIDs...)
 }
 
