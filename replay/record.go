@@ -220,10 +220,11 @@ func (c *command) advance(ctx context.Context, tx txn, next state, action string
 	return err
 }
 
-// otherHandlers lists the handlers that have to wait, because they may need the undone rows.
-func (c *command) otherHandlers(ctx context.Context) ([]string, error) {
+// handlersToPause includes the database's other handlers. They may need the undone rows, or those of an
+// event that's waiting, as a cancellation needs its order.
+func (c *command) handlersToPause(ctx context.Context) ([]string, error) {
 	if c.record.OthersRun {
-		return nil, nil
+		return []string{c.subscriberID}, nil
 	}
 
 	var withClaims []string
@@ -236,17 +237,12 @@ func (c *command) otherHandlers(ctx context.Context) ([]string, error) {
 		return err
 	})
 
-	all := union(c.session.SubscriberIDs, slices.DeleteFunc(withClaims, pause.Owns))
-	return without(all, []string{c.subscriberID}), err
+	return union(c.session.SubscriberIDs, slices.DeleteFunc(withClaims, pause.Owns)), err
 }
 
 // pause returns once the database refuses the handlers' events. It first records which pauses are the
 // replay's own, so that it leaves the others in place even if it's killed.
 func (c *command) pause(ctx context.Context, subscriberIDs ...string) error {
-	if len(subscriberIDs) == 0 {
-		return nil
-	}
-
 	err := c.db.transact(ctx, func(tx txn) error {
 		running, err := texts(ctx, tx, `select id from unnest($1::text[]) id
 			where not exists (select from {schema}idempotency_claim where subscriber_id = $2 || id and event_id = $3)`,

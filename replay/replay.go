@@ -219,9 +219,14 @@ func (c *command) findHandler() error {
 	return nil
 }
 
-// begin stops the handler, makes sure that every event can come back, and undoes their work.
+// begin stops the handlers, makes sure that every event can come back, and undoes their work.
 func (c *command) begin(ctx context.Context) (*eventList, error) {
-	if err := c.pause(ctx, c.subscriberID); err != nil {
+	handlers, err := c.handlersToPause(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c.printf("If you interrupt this command, the handlers stay paused until you run it again.\n")
+	if err := c.pause(ctx, handlers...); err != nil {
 		return nil, err
 	}
 
@@ -234,12 +239,8 @@ func (c *command) begin(ctx context.Context) (*eventList, error) {
 	if err != nil {
 		return nil, err
 	}
-	others, err := c.otherHandlers(ctx)
-	if err != nil {
-		return nil, err
-	}
 
-	c.printPlan(events, preview, others)
+	c.printPlan(events, preview)
 	if preview.changedRows > 0 {
 		if err := c.confirmDiscard(ctx, "Discard the changes in those rows?"); err != nil {
 			return nil, err
@@ -249,10 +250,6 @@ func (c *command) begin(ctx context.Context) (*eventList, error) {
 		return nil, errors.New("the replay wasn't confirmed (a script can add --yes)")
 	}
 
-	c.printf("If you interrupt this command, the handlers stay paused until you run it again.\n")
-	if err := c.pause(ctx, others...); err != nil {
-		return nil, err
-	}
 	if err := c.startCopying(ctx); err != nil {
 		return nil, err
 	}

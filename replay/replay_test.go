@@ -16,6 +16,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -284,7 +285,12 @@ func TestOtherHandlersWaitAndKeepTheirOwnPauses(t *testing.T) {
 	s.cli("pause shipping.deadline")
 	s.cli("pause " + handler)
 
-	s.refuses("--since SINCE"+allTables, "wasn't confirmed")
+	_, err := s.run(t.Context(), readerFunc(func([]byte) (int, error) {
+		assert.Contains(t, s.pauses(), "(paused) shipping.cancel")
+		return 0, io.EOF
+	}), "--since SINCE"+allTables)
+	require.ErrorContains(t, err, "wasn't confirmed")
+	require.Equal(t, "(paused) shipping.deadline, (paused) shipping.label", s.pauses())
 
 	s.stopAt("o-07", whole)
 	for _, id := range []string{"billing.refund", "shipping.cancel", handler} {
@@ -292,7 +298,7 @@ func TestOtherHandlersWaitAndKeepTheirOwnPauses(t *testing.T) {
 		require.ErrorContains(t, err, "paused")
 	}
 
-	_, err := s.run(t.Context(), nil, "")
+	_, err = s.run(t.Context(), nil, "")
 	require.NoError(t, err)
 	require.Equal(t, "(paused) shipping.deadline", s.pauses())
 

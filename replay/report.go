@@ -7,13 +7,10 @@ import (
 	"strings"
 )
 
-func (c *command) printPlan(events *eventList, p *preview, others []string) {
+func (c *command) printPlan(events *eventList, p *preview) {
 	c.printf("\nThe plan for %s:\n", c.subscriberID)
 	step := func(format string, args ...any) { c.printf("  "+format+"\n", args...) }
 
-	if len(others) > 0 {
-		step("Pause the other handlers until the end: %s.", strings.Join(others, ", "))
-	}
 	if c.record.UndoSQL != "" {
 		step("Run your SQL, which writes to %s.", strings.Join(c.record.UndoTables, ", "))
 	}
