@@ -41,6 +41,10 @@ type dialect interface {
 	// with a lock timeout after about lockWait.
 	createTriggers(ctx context.Context, pauses []Pause, lockWait time.Duration) error
 	dropTriggers(ctx context.Context, names []string, lockWait time.Duration) error
+
+	// dropByHand returns SQL for an operator. It limits the wait for the table's lock, or every
+	// handler could be stuck behind it for as long as a backup runs.
+	dropByHand(name string) string
 }
 
 // These make up the error with which a trigger refuses a claim. They're stored in the triggers, so

@@ -82,6 +82,10 @@ func (d mySQL) dropTriggers(ctx context.Context, names []string, lockWait time.D
 	})
 }
 
+func (d mySQL) dropByHand(name string) string {
+	return "set session lock_wait_timeout = 2; drop trigger " + d.Schema + name + ";"
+}
+
 // alter runs do in the tables' schema, and waits at most lockWait for a lock, rounded up to whole
 // seconds. Both settings last for the session, so the connection isn't reused.
 func (d mySQL) alter(ctx context.Context, lockWait time.Duration, do func(conn tables.Conn) error) error {

@@ -5,7 +5,7 @@
 // it has to wait for every open claim, which is what proves that the handler has stopped.
 //
 // The trigger refuses claims only while the row exists, so anyone who can delete the row can resume
-// the handler. A trigger that's left behind only costs time, and the next resume drops it.
+// the handler. A trigger that's left behind refuses nothing, and the next resume drops it.
 package pauses
 
 import (
@@ -63,6 +63,14 @@ type Pause struct {
 	IsEnforced bool
 }
 
+// Leftover is a trigger whose pause has ended.
+type Leftover struct {
+	Name string
+
+	// DropSQL is what an operator can run to drop the trigger.
+	DropSQL string
+}
+
 // trigger returns the name of the pause's trigger. The name depends on the time, because a trigger
 // that's left from an earlier pause hasn't waited for the claims that were open when this one began.
 func (p Pause) trigger() string {
@@ -82,7 +90,8 @@ func New(t *tables.Tables) (*Table, error) {
 }
 
 // Pause pauses the handlers, and returns nil once the database refuses their claims and none can
-// still commit. It waits for open claims until ctx ends, and can be repeated.
+// still commit. It waits about a minute for open claims before it returns [ErrBusy], and can be
+// repeated.
 //
 // If the error wraps [ErrNotEnforced], the pauses are stored, and instances that use WithPause will
 // obey them.
@@ -130,7 +139,7 @@ func (t *Table) DropLeftovers(ctx context.Context) error {
 
 	err = t.dialect.dropTriggers(ctx, found.leftovers, limits.FirstPauseLockWait)
 	if isLockBusy(err) && wait.Sleep(ctx, limits.FirstPauseLockWait) {
-		err = t.dialect.dropTriggers(ctx, found.leftovers, limits.LongestPauseLockWait/2)
+		err = t.dialect.dropTriggers(ctx, found.leftovers, limits.ResumeLockWait)
 	}
 	if isLockBusy(err) {
 		return ErrBusy
@@ -146,6 +155,32 @@ func (t *Table) List(ctx context.Context) ([]Pause, error) {
 		return err
 	})
 	return found.pauses, tables.WrapError("list pauses", err)
+}
+
+// ListLeftovers returns the triggers whose pauses have ended. It works for a read-only role, except
+// that MySQL only shows triggers to a user with the TRIGGER privilege.
+func (t *Table) ListLeftovers(ctx context.Context) ([]Leftover, error) {
+	var found state
+	err := t.tables.WithConn(ctx, nil, func(conn *sql.Conn) error {
+		// There is usually no trigger, and so no need to read the claims table.
+		triggers, err := t.readTriggers(ctx, t.tables.On(conn))
+		if err == nil && len(triggers) > 0 {
+			found, err = t.read(ctx, t.tables.On(conn))
+		}
+		return err
+	})
+
+	var leftovers []Leftover
+	for _, name := range found.leftovers {
+		leftovers = append(leftovers, Leftover{Name: name, DropSQL: t.dialect.dropByHand(name)})
+	}
+	return leftovers, tables.WrapError("list the triggers of pauses", err)
+}
+
+// IsMySQL reports whether the database is MySQL or MariaDB, where a trigger affects other handlers too.
+func (t *Table) IsMySQL() bool {
+	_, ok := t.tables.Dialect.(tables.MySQL)
+	return ok
 }
 
 func (t *Table) insertRows(ctx context.Context, subscriberIDs []string) error {
@@ -171,10 +206,13 @@ func (t *Table) createTriggers(ctx context.Context, subscriberIDs []string) erro
 		return ErrNoTriggers
 	}
 
-	for lockWait := limits.FirstPauseLockWait; ; lockWait = min(2*lockWait, limits.LongestPauseLockWait) {
+	for lockWait := limits.FirstPauseLockWait; ; lockWait *= 2 {
 		err := t.tryCreateTriggers(ctx, subscriberIDs, lockWait)
 		if err == nil || (!isLockBusy(err) && ctx.Err() == nil) {
 			return err
+		}
+		if lockWait >= limits.LongestPauseLockWait {
+			return ErrBusy
 		}
 		if !wait.Sleep(ctx, 2*lockWait) {
 			return fmt.Errorf("%w (%w)", ErrBusy, ctx.Err())
@@ -293,5 +331,5 @@ func (t *Table) isVitess() bool {
 }
 
 func isLockBusy(err error) bool {
-	return sqlstate.IsLockTimeout(err) || drivers.IsDeadlock(err)
+	return errors.Is(err, ErrBusy) || sqlstate.IsLockTimeout(err) || drivers.IsDeadlock(err)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/pauses"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
 )
 
@@ -38,6 +40,12 @@ func begin(t *testing.T, db tablestest.DB, level sql.IsolationLevel, first strin
 	_, err = tx.ExecContext(t.Context(), first)
 	require.NoError(t, err)
 	return tx
+}
+
+func isLockAwaited(t *testing.T, db tablestest.DB) (isAwaited bool) {
+	t.Helper()
+	db.Scan(t, "select exists (select from pg_locks where relation = '{schema}.idempotency_claim'::regclass and not granted)", &isAwaited)
+	return isAwaited
 }
 
 func TestSnapshotFromBeforeThePauseIsRefused(t *testing.T) {
@@ -77,7 +85,13 @@ func TestBackupDelaysNeitherPauseNorResume(t *testing.T) {
 	backup := begin(t, db, sql.LevelRepeatableRead, "lock "+db.Schema+".idempotency_claim in access share mode")
 
 	require.NoError(t, store.Pauses.Pause(t.Context(), "shipping"))
-	require.NoError(t, store.Pauses.Resume(t.Context(), "shipping"))
+	resumed := make(chan error, 1)
+	go func() { resumed <- store.Pauses.Resume(t.Context(), "shipping") }()
+	await.True(t, func() bool {
+		require.False(t, isLockAwaited(t, db), "claims would queue up behind the resume")
+		return len(resumed) > 0
+	})
+	require.NoError(t, <-resumed)
 
 	require.NoError(t, claim(t, db, db.Schema, "orders"))
 	require.ErrorIs(t, store.Pauses.DropLeftovers(t.Context()), pauses.ErrBusy)
@@ -119,14 +133,40 @@ func TestWaitingPauseGivesWayToOtherHandlers(t *testing.T) {
 
 	go func() { result <- store.Pauses.Pause(ctx, "shipping") }()
 
-	await.True(t, func() bool {
-		var isWaiting bool
-		db.Scan(t, "select exists (select from pg_locks where relation = '{schema}.idempotency_claim'::regclass and not granted)", &isWaiting)
-		return isWaiting
-	})
+	await.True(t, func() bool { return isLockAwaited(t, db) })
 	db.RequireClaims(t)
 	cancel()
 	err := <-result
 	require.ErrorIs(t, err, pauses.ErrNotEnforced)
 	require.ErrorIs(t, err, pauses.ErrBusy)
+}
+
+func TestPauseOutlastsSlowEventsOrGivesUp(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		_, store := tablestest.Migrated(t)
+
+		store.Pauses.SimulateOverlappingEvents(15 * time.Second)
+		require.NoError(t, store.Pauses.Pause(t.Context(), "shipping"))
+
+		store.Pauses.SimulateOverlappingEvents(time.Minute)
+		require.ErrorIs(t, store.Pauses.Pause(t.Context(), "billing"), pauses.ErrBusy)
+	})
+}
+
+func TestFunctionBelongsToTheOwnerOfTheTable(t *testing.T) {
+	t.Parallel()
+	db, store := tablestest.Migrated(t)
+	db.Execute(t, "create role {schema}; grant all on schema {schema} to {schema}; grant {schema} to current_user")
+	t.Cleanup(func() {
+		_, err := db.ExecContext(context.WithoutCancel(t.Context()), "drop owned by "+db.Schema+" cascade; drop role "+db.Schema)
+		require.NoError(t, err)
+	})
+	db.Execute(t, "alter table {schema}.idempotency_claim owner to {schema}")
+
+	require.NoError(t, store.Pauses.Pause(t.Context(), "shipping"))
+
+	var owner string
+	db.Scan(t, "select proowner::regrole::text from pg_proc where oid = '{schema}.idempotency_pause'::regproc", &owner)
+	require.Equal(t, db.Schema, owner)
 }

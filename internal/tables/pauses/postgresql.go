@@ -3,11 +3,13 @@ package pauses
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 // pgFunction is the function that all the triggers in a schema share.
@@ -77,6 +79,14 @@ func (d postgreSQL) createTriggers(ctx context.Context, pauses []Pause, lockWait
 				p.trigger(), d.claimTable(), pgLiteral(p.SubscriberID), d.Schema+pgFunction))
 		}
 
+		// The table's owner couldn't restore a dump with another role's function in it.
+		if isMissing {
+			script = append(script, "do "+pgLiteral(fmt.Sprintf("begin execute %s || "+
+				"(select relowner::regrole::text from pg_class where oid = %s::regclass); "+
+				"exception when insufficient_privilege then null; end",
+				pgLiteral("alter function "+d.Schema+pgFunction+" owner to "), pgLiteral(d.claimTable()))))
+		}
+
 		_, err = conn.ExecContext(ctx, strings.Join(script, ";\n"))
 		return err
 	})
@@ -84,6 +94,10 @@ func (d postgreSQL) createTriggers(ctx context.Context, pauses []Pause, lockWait
 
 // dropTriggers implements [dialect]. It drops the function along with the last trigger.
 func (d postgreSQL) dropTriggers(ctx context.Context, names []string, lockWait time.Duration) error {
+	if err := d.awaitReaders(ctx, lockWait); err != nil {
+		return err
+	}
+
 	return d.alter(ctx, lockWait, func(conn tables.Conn) error {
 		var script string
 		for _, name := range names {
@@ -96,6 +110,32 @@ func (d postgreSQL) dropTriggers(ctx context.Context, names []string, lockWait t
 		_, err := conn.ExecContext(ctx, script)
 		return err
 	})
+}
+
+// awaitReaders returns [ErrBusy] if a transaction that's only reading the claims table is still open
+// after timeout. DROP TRIGGER would wait for such a reader, with every claim queued up behind it.
+func (d postgreSQL) awaitReaders(ctx context.Context, timeout time.Duration) error {
+	const query = `select virtualtransaction from pg_locks
+		where relation = to_regclass($1) and database = (select oid from pg_database where datname = current_database())
+		group by 1 having every(mode = 'AccessShareLock')`
+
+	before, err := d.ReadStrings(ctx, query, d.claimTable())
+	if err != nil || len(before) == 0 {
+		return err
+	}
+	if !wait.Sleep(ctx, timeout) {
+		return ErrBusy
+	}
+
+	after, err := d.ReadStrings(ctx, query, d.claimTable())
+	if slices.ContainsFunc(after, func(tx string) bool { return slices.Contains(before, tx) }) {
+		return ErrBusy
+	}
+	return err
+}
+
+func (d postgreSQL) dropByHand(name string) string {
+	return "set lock_timeout = '2s'; drop trigger " + name + " on " + d.claimTable() + ";"
 }
 
 // alter runs do in a transaction that waits at most lockWait for a lock, whatever timeouts the role

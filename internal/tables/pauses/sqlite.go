@@ -56,3 +56,7 @@ func (d sqlite) dropTriggers(ctx context.Context, names []string, _ time.Duratio
 		return nil
 	})
 }
+
+func (sqlite) dropByHand(name string) string {
+	return "drop trigger " + name + ";"
+}
