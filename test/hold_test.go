@@ -2,6 +2,7 @@ package idempotency_test
 
 import (
 	"context"
+	"errors"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -17,28 +18,29 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/limits"
 )
 
-// enforcingStore refuses a paused handler's claims, as a trigger does.
+// enforcingStore lets the MemStore refuse a paused handler's claims, and counts the refusals.
 type enforcingStore struct {
 	*watchedStore
 	refusals atomic.Int64
 }
 
 func (s *enforcingStore) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
-	if record, _ := s.MemStore.Lookup(ctx, idempotency.Key(pause.Key(c.SubscriberID))); record != nil {
-		s.refusals.Add(1)
-		return nil, nil, pause.ErrRefused
-	}
-	return s.MemStore.Claim(ctx, c)
+	tx, record, err := s.MemStore.Claim(ctx, c)
+	return tx, record, s.count(err)
 }
 
 func (s *enforcingStore) ClaimBatch(ctx context.Context, claims []idempotency.Claim) (idempotency.Tx, []*idempotency.Record, error) {
 	// The delay lets the next batch fill up.
 	<-time.After(time.Millisecond)
-	if record, _ := s.MemStore.Lookup(ctx, idempotency.Key(pause.Key(claims[0].SubscriberID))); record != nil {
+	tx, records, err := s.MemStore.ClaimBatch(ctx, claims)
+	return tx, records, s.count(err)
+}
+
+func (s *enforcingStore) count(err error) error {
+	if errors.Is(err, pause.ErrRefused) {
 		s.refusals.Add(1)
-		return nil, nil, pause.ErrRefused
 	}
-	return s.MemStore.ClaimBatch(ctx, claims)
+	return err
 }
 
 // enforced is a service without WithPause and without retries, which dead-letters any failure.
