@@ -60,6 +60,7 @@
 //
 //   - Problems has a Count for each Kind of problem and the Name of its handler, call or outbox.
 //   - IsIncomplete is set if something couldn't be read or counted.
+//   - LeftoverTriggers has the Name, DropSQL and any Shard of each trigger whose pause has ended.
 //   - Replays has the SubscriberID and StartedAt of each unfinished replay.
 //   - Parking has each handler's
 //     [github.com/watermill-idempotency/idempotency/parking.Stats], including IsFull.

@@ -2,9 +2,19 @@ package operator_test
 
 import (
 	"html"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator"
 )
 
 const label = "shop.create-label"
@@ -105,4 +115,49 @@ func TestUnfinishedReplayBlocksResume(t *testing.T) {
 
 	require.Contains(t, s.run(t, "resume", "billing"), "Caution: the replay of "+label+" is unfinished")
 	require.Contains(t, s.run(t, "status"), label+" has been paused")
+}
+
+func TestPauseWarnsOfCallsInProgress(t *testing.T) {
+	t.Parallel()
+	s := newPausedSite(t)
+	s.Exec(t, `insert into idempotency_call values ('refund', 'O-1', '1', null, now(), 1, '', now() - interval '1 second')`)
+	require.NotContains(t, s.run(t, "pause", label), "Caution")
+
+	s.Exec(t, `insert into idempotency_call values ('capture', 'O-2', '1', null, now(), 1, 'a', now() + interval '1 hour')`)
+
+	require.Contains(t, s.run(t, "pause", label), "Caution: calls to capture are still in progress")
+}
+
+func TestMemStoreEnforcesAPause(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := idempotencytest.NewMemStore()
+		run := func(args ...string) (string, error) {
+			var out strings.Builder
+			err := operator.Run(t.Context(), operator.WithLogger(store, watermill.NopLogger{}), append(args, "--yes"), nil, &out)
+			return out.String(), err
+		}
+		commit := func(subscriberID, eventID string) error {
+			return stores.Commit(t.Context(), store, idempotency.Claim{SubscriberID: subscriberID, EventID: eventID})
+		}
+		open, _, err := store.Claim(t.Context(), idempotency.Claim{SubscriberID: label, EventID: "1"})
+		require.NoError(t, err)
+
+		_, err = run("pause", label)
+		require.ErrorContains(t, err, "still open")
+
+		time.AfterFunc(time.Second, func() { _ = open.Commit(t.Context(), nil) })
+		out, err := run("pause", label)
+		require.NoError(t, err)
+		require.Contains(t, out, "The handler has stopped")
+
+		require.ErrorIs(t, commit(label, "2"), pause.ErrRefused)
+		require.NoError(t, commit(label, "1"), "a duplicate is still recognized")
+		require.NoError(t, commit("billing", "2"))
+		for _, args := range [][]string{{"skip", label, "3"}, {"resume", label}} {
+			_, err = run(args...)
+			require.NoError(t, err)
+		}
+		require.NoError(t, commit(label, "2"))
+	})
 }

@@ -102,6 +102,7 @@ These are the problems that need attention, by their Kind in the JSON output:
                         delayed message is 5 minutes late
   set-aside             set-aside messages, until you resend or discard them
   pause                 a pause that has lasted an hour, or that an instance is ignoring
+  leftover-trigger      a pause's trigger that wasn't dropped when the handler was resumed
   replay                a replay that is running or was interrupted
   quiet                 a busy handler that has been idle for 10 minutes, unless it was also idle
                         at this time yesterday or a week ago

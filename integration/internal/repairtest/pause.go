@@ -4,8 +4,10 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -28,6 +30,7 @@ const (
 	hasStopped  = "The handler has stopped"
 	isEnforced  = "None of its events, including parked ones, will be processed"
 	notEnforced = "It may still be processing events"
+	isLeftOver  = "its trigger is still on idempotency_claim"
 )
 
 func (s *service) commit(store idempotency.Store, subscriberID, eventID string) error {
@@ -47,8 +50,10 @@ func pauseRefusesClaims(t *testing.T, d dbtest.Driver) {
 	s := newService(t, d)
 	require.NoError(t, s.commit(s.Store, id, "old"))
 
-	require.Contains(t, s.run("pause", id), hasStopped)
+	out := s.run("pause", id)
 
+	require.Contains(t, out, hasStopped)
+	require.Equal(t, d.Is("MySQL"), strings.Contains(out, "#rolling-back-on-mysql"), out)
 	open := s.Pool.Stats().OpenConnections
 	require.ErrorIs(t, s.commit(s.Store, id, "1"), pause.ErrRefused)
 	require.GreaterOrEqual(t, s.Pool.Stats().OpenConnections, open, "a refusal closes no connection")
@@ -69,6 +74,29 @@ func pauseRefusesClaims(t *testing.T, d dbtest.Driver) {
 	s.run("resume", id)
 	require.NoError(t, s.commit(s.Store, id, "2"))
 	require.Zero(t, s.countTriggers())
+}
+
+func pauseLeavesATrigger(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.run("pause", "label")
+	require.NotContains(t, s.run("status"), isLeftOver)
+
+	require.NoError(t, dbtest.ErrorOf(s.Forget(t.Context(), idempotency.Key(pause.Key("label")))))
+
+	page, out := s.requireShown("", isLeftOver, "drop trigger")
+	require.Contains(t, page, "1 problem needs attention")
+	for _, risk := range []string{"#rolling-back-on-mysql", "keep the account"} {
+		require.Equal(t, d.Is("MySQL"), strings.Contains(out, risk), out)
+	}
+
+	var status struct{ LeftoverTriggers []struct{ DropSQL string } }
+	out = s.run("status", "--json")
+	require.Contains(t, out, "leftover-trigger")
+	require.NoError(t, json.Unmarshal([]byte(out), &status))
+	for statement := range strings.SplitSeq(status.LeftoverTriggers[0].DropSQL, "; ") {
+		s.Exec(t, statement)
+	}
+	require.NotContains(t, s.run("status"), isLeftOver)
 }
 
 // pauseLeavesOtherClaimsIntact matters on MySQL, where a trigger hides the time of a claim.
@@ -171,12 +199,17 @@ func pauseWithoutPrivileges(t *testing.T, d dbtest.Driver) {
 	require.ErrorIs(t, s.commit(store, "label", "1"), pause.ErrRefused)
 
 	s.view = restricted
+	if d.Is("MySQL") {
+		require.Regexp(t, "can't confirm that a trigger enforces the pause.*TRIGGER privilege", s.run("status"))
+	}
 	s.confirm("do=resume&of=label")
 	require.NoError(t, s.commit(store, "label", "1"))
 	require.Equal(t, 1, s.countTriggers())
 
 	// MySQL hides the trigger from such a user.
 	if d.Is("PostgreSQL") {
+		_, page := s.page("done=resume", nil)
+		require.Contains(t, page, isLeftOver)
 		require.Contains(t, s.run("resume", "label"), "couldn't be dropped")
 	}
 	s.view = owner

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/tables/pauses"
@@ -84,6 +85,12 @@ func (r Reader) HasDatabases() bool {
 	return ok
 }
 
+// HasStoppedInMemory reports whether the store is a MemStore in which a paused handler has stopped.
+func (r Reader) HasStoppedInMemory(subscriberID string) bool {
+	memory, ok := stores.Find[pause.MemoryStore](r.store)
+	return ok && pause.HasStopped(memory, subscriberID)
+}
+
 // IsUnreachable reports whether all of the store's databases fail a query that needs no table.
 func (r Reader) IsUnreachable(ctx context.Context, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -108,6 +115,8 @@ type Database struct {
 
 type pauseQueries interface {
 	List(ctx context.Context) ([]pauses.Pause, error)
+	ListLeftovers(ctx context.Context) ([]pauses.Leftover, error)
+	IsMySQL() bool
 }
 
 type auditQueries interface {

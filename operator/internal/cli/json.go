@@ -20,6 +20,7 @@ type statusJSON struct {
 	Subscribers        []report.Subscriber            `json:"Subscribers"`
 	Replays            []report.Replay                `json:"Replays,omitempty"`
 	Pauses             []report.PausedHandler         `json:"Pauses,omitempty"`
+	LeftoverTriggers   []report.LeftoverTrigger       `json:"LeftoverTriggers,omitempty"`
 	Dropped            []report.Failure               `json:"Dropped,omitempty"`
 	Parking            []parking.Stats                `json:"Parking,omitempty"`
 	ParkedGroups       []report.ParkedGroup           `json:"ParkedGroups,omitempty"`
@@ -50,6 +51,7 @@ func newStatusJSON(s *report.Status, database string, callRecords int64) statusJ
 		Subscribers:        emptyIfNil(s.Subscribers),
 		Replays:            s.Replays,
 		Pauses:             s.Pauses,
+		LeftoverTriggers:   s.LeftoverTriggers,
 		Dropped:            s.Dropped,
 		Parking:            s.ParkingStats,
 		ParkedGroups:       s.ParkedGroups,

@@ -29,12 +29,13 @@ const (
 // everything that needs attention, while a lookup lists only what is related to its subject.
 type Lists struct {
 	// These lists are the same on every page.
-	Replays      []Replay
-	Pauses       []PausedHandler
-	Outboxes     []Outbox
-	Floods       []Flood
-	ParkingStats []parking.Stats
-	backlogs     []parkedBacklog
+	Replays          []Replay
+	Pauses           []PausedHandler
+	LeftoverTriggers []LeftoverTrigger
+	Outboxes         []Outbox
+	Floods           []Flood
+	ParkingStats     []parking.Stats
+	backlogs         []parkedBacklog
 
 	// FinalFailures has the latest events that an OnFinalFailure callback has finished.
 	FinalFailures []audit.Change

@@ -71,6 +71,7 @@ func ReadStatus(ctx context.Context, store backend.Reader, page int) *Status {
 	s := &Status{
 		Replays:            handlers.replays,
 		Pauses:             handlers.pauses,
+		LeftoverTriggers:   handlers.triggers,
 		Outboxes:           problems.outboxes,
 		ParkingStats:       summary.stats,
 		Dropped:            problems.dropped,

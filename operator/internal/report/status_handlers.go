@@ -44,6 +44,7 @@ type Subscriber struct {
 type handlerActivity struct {
 	subscribers []Subscriber
 	pauses      []PausedHandler
+	triggers    []LeftoverTrigger
 	replays     []Replay
 	flowError   string
 
@@ -74,6 +75,13 @@ func (r *sectionReader) readHandlers(ctx context.Context) handlerActivity {
 	})
 	if flowErr != nil {
 		handlers.flowError = flowErr.Error()
+	}
+
+	// There's no point in waiting again for a database that has just failed to respond.
+	if handlers.isComplete {
+		handlers.triggers = readSection(ctx, r, "leftover triggers", func(ctx context.Context) ([]LeftoverTrigger, error) {
+			return backend.Gather(ctx, r.store, backend.AllShards, listLeftoverTriggers)
+		})
 	}
 
 	r.loadCharts(ctx, handlers.subscribers)

@@ -20,6 +20,7 @@ const (
 	problemUnserved      problemKind = "parked-unserved"
 	problemParkingFull   problemKind = "parking-full"
 	problemPause         problemKind = "pause"
+	problemTrigger       problemKind = "leftover-trigger"
 	problemReplay        problemKind = "replay"
 	problemQuiet         problemKind = "quiet"
 )
@@ -97,6 +98,7 @@ func (s *Status) Problems() problemList {
 			list.add(problemPause, paused.SubscriberID, 1)
 		}
 	}
+	list.add(problemTrigger, "", len(s.LeftoverTriggers))
 	for _, sub := range s.Quiet() {
 		if !sub.isUsuallyIdle {
 			list.add(problemQuiet, sub.SubscriberID, 1)
