@@ -200,7 +200,10 @@ func pauseWithoutPrivileges(t *testing.T, d dbtest.Driver) {
 
 	s.view = restricted
 	if d.Is("MySQL") {
+		// MariaDB also shows triggers to users who can write to the table.
+		s.Exec(t, "revoke insert, update, delete on idempotency_claim from {schema}")
 		require.Regexp(t, "can't confirm that a trigger enforces the pause.*TRIGGER privilege", s.run("status"))
+		s.Exec(t, "grant insert, update, delete on idempotency_claim to {schema}")
 	}
 	s.confirm("do=resume&of=label")
 	require.NoError(t, s.commit(store, "label", "1"))
