@@ -11,6 +11,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/pauses"
 )
 
 // createTables runs on first use rather than as a migration, so that the command can ship with a fix.
@@ -259,7 +260,11 @@ func (c *command) pause(ctx context.Context, subscriberIDs ...string) error {
 	}
 
 	c.printf("Pausing %s, after the events in progress.\n", strings.Join(union(subscriberIDs), ", "))
-	return c.db.Pauses.Pause(ctx, subscriberIDs...)
+	err = c.db.Pauses.Pause(ctx, subscriberIDs...)
+	if errors.Is(err, pauses.ErrBusy) {
+		return fmt.Errorf("%w; wait for the slow events or stop the service, and run the command again", err)
+	}
+	return err
 }
 
 // abandon forgets a replay that hasn't undone anything.
