@@ -12,8 +12,9 @@ const (
 		`parked(_name|_gate|_version)?|schema|(\w+_)?outbox(_lease|_delayed)?)`
 
 	// libraryCallsPattern matches the library's statements that don't name a table. They set up a
-	// session, wait for standbys, lock an outbox or find the messages that have just moved to one.
+	// session, read a claim's time, wait for standbys, lock an outbox or find the messages that have just moved to one.
 	libraryCallsPattern = `'idempotency\.encoding'|` +
+		`^select 0 \+ last_insert_id\(\) limit 1$|` +
 		`pg_logical_emit_message\(true, 'idempotency'|` +
 		`pg_try_advisory_xact_lock\(hashtextextended\(|` +
 		`^select pg_advisory_xact_lock\(hashtextextended\(\$1, 0\)\)$|` +

@@ -18,13 +18,16 @@ func (q *Queries) purgeReplays(ctx context.Context, subscriberID string, olderTh
 
 	var ids []string
 	err := q.tables.Purges.Do(ctx, func(ctx context.Context) error {
-		count, err := q.readNumber(ctx, q.hasReplayTables)
-		if count == 0 {
-			return err
-		}
+		// The transaction's settings keep the server from compiling the queries.
+		return q.tables.Write(ctx, func(conn tables.Conn) (err error) {
+			var count int
+			if err := conn.Scan(ctx, q.hasReplayTables, nil, &count); err != nil || count == 0 {
+				return err
+			}
 
-		ids, err = q.tables.ReadStrings(ctx, q.expiredReplays, subscriberID, olderThan.Seconds())
-		return err
+			ids, err = tables.QueryAll(ctx, conn, tables.ScanValue[string], q.expiredReplays, subscriberID, olderThan.Seconds())
+			return err
+		})
 	})
 
 	for _, id := range ids {
