@@ -162,6 +162,10 @@ var incidents = map[string]incident{
 		release: pausable, begin: func(s *shop) { s.run("pause", labels) }, minutes: 62, metrics: sums{"paused_timestamp": present},
 		alerts: "PausedLong", problems: counts{"pause": 1}, log: "the handler is paused",
 	},
+	"ReplayIsInterrupted": {
+		release: pausable, begin: interruptReplay, minutes: 62, metrics: sums{"unfinished_replay_timestamp": present},
+		alerts: "ReplayUnfinished", problems: counts{"replay": 1}, log: "the handler is paused",
+	},
 
 	// Incidents that the database doesn't show.
 	"EventHangs": {

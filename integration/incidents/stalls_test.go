@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -214,4 +215,11 @@ func (s *shop) spreadClaims() {
 	s.exec(`update idempotency_claim c set claimed_at = now() - interval '70 minutes' * share
 		from (select subscriber_id, event_id, percent_rank() over (partition by subscriber_id order by claimed_at desc, event_id) as share from idempotency_claim) r
 		where (r.subscriber_id, r.event_id) = (c.subscriber_id, c.event_id)`)
+}
+
+// interruptReplay leaves behind what a killed replay command does. The drills in integration/replay kill a real one.
+func interruptReplay(s *shop) {
+	s.run("pause", labels)
+	const insert = "insert into idempotency_claim (subscriber_id, event_id, topic) values ($1, $2, '')"
+	must(s.pool.Exec(s.t.Context(), insert, pause.ReplayPrefix+labels, pause.EventID))
 }
