@@ -163,7 +163,7 @@ var incidents = map[string]incident{
 		alerts: "PausedLong", problems: counts{"pause": 1}, log: "the handler is paused",
 	},
 	"ReplayIsInterrupted": {
-		release: pausable, begin: interruptReplay, minutes: 62, metrics: sums{"unfinished_replay_timestamp": present},
+		release: pausable, begin: interruptReplay, minutes: 32, metrics: sums{"unfinished_replay_timestamp": present},
 		alerts: "ReplayUnfinished", problems: counts{"replay": 1}, log: "the handler is paused",
 	},
 
