@@ -83,6 +83,12 @@ func (s *shop) age(minutes int) {
 		update idempotency_change set changed_at = changed_at - interval '%[1]d minutes' where action = 'final-failure';
 		update idempotency_outbox set created_at = created_at - interval '%[1]d minutes';
 		update idempotency_parked set parked_at = parked_at - %[1]d * 60e6`, minutes))
+
+	// A trigger is named after the time of its pause, so it has to be made again.
+	if s.count("pg_trigger where tgname like 'idempotency_pause%'") > 0 {
+		s.exec("drop function idempotency_pause() cascade")
+		s.run("pause", labels)
+	}
 }
 
 func (s *shop) minutes() (sum int) {
