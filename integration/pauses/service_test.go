@@ -17,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/brokers"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/limits"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -62,6 +63,7 @@ func (s service) Serve(ctx context.Context, random killtest.Random) error {
 	library, adapter := reporter("library").logger(), reporter("adapter").logger()
 	pool := s.pool()
 	s.store, s.random = killtest.Must(postgres.New(ctx, pool)), random
+	s.store.Operator = reportingOperator{s.store.Operator}
 	router := killtest.Must(message.NewRouter(message.RouterConfig{}, reporter("router").logger()))
 	router.AddMiddleware(reportDeliveries, killtest.Must(middleware.PoisonQueue(reporter("dead"), "dead")))
 	options := []idempotency.Option{idempotency.WithSubscriberPrefix(""), idempotency.WithPause(), idempotency.WithLogger(library)}
@@ -173,6 +175,16 @@ func (s service) obey() {
 			queues[words[0]] <- newEvent(words[1], words[2])
 		}
 	}
+}
+
+// reportingOperator shows when an instance asks for the pause. It has then finished all that followed from the answer before.
+type reportingOperator struct{ idempotency.Operator }
+
+func (o reportingOperator) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.Record, error) {
+	if key == idempotency.Key(pause.Key(orders)) {
+		killtest.Report("asks", "")
+	}
+	return o.Operator.Lookup(ctx, key)
 }
 
 func reportDeliveries(next message.HandlerFunc) message.HandlerFunc {
