@@ -54,11 +54,11 @@ func (f Finder) readReplays(ctx context.Context, pauses []PausedHandler) []Repla
 	if len(pauses) == 0 {
 		return nil
 	}
-	return replaysIn(readSection(ctx, f.sectionReader, "replays", f.store.Stats))
+	return ReplaysIn(readSection(ctx, f.sectionReader, "replays", f.store.Stats))
 }
 
-// replaysIn extracts the unfinished replays from a store's claim statistics.
-func replaysIn(stats []idempotency.SubscriberStats) []Replay {
+// ReplaysIn extracts the unfinished replays from a store's claim statistics.
+func ReplaysIn(stats []idempotency.SubscriberStats) []Replay {
 	var replays []Replay
 	for _, stat := range stats {
 		if subscriberID, isReplay := strings.CutPrefix(stat.SubscriberID, pause.ReplayPrefix); isReplay {

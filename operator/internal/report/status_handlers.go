@@ -62,7 +62,7 @@ func (r *sectionReader) readHandlers(ctx context.Context) handlerActivity {
 	handlers := handlerActivity{
 		subscribers: subscribersIn(stats),
 		pauses:      pausesIn(stats),
-		replays:     replaysIn(stats),
+		replays:     ReplaysIn(stats),
 		isComplete:  statsErr == nil,
 	}
 
