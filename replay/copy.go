@@ -11,14 +11,14 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
 const (
 	// lockTimeout is how long other statements may queue behind a change to a table's triggers. It's
 	// long enough for PostgreSQL to cancel an autovacuum.
-	lockTimeout      = 2 * time.Second
-	lockNotAvailable = "55P03"
+	lockTimeout = 2 * time.Second
 
 	// startCopy is a table function that turns on the triggers for the rest of a transaction of replay $1.
 	startCopy = `set_config('idempotency.replay', $1::bigint::text, true)`
@@ -52,7 +52,7 @@ func (c *command) startCopying(ctx context.Context) error {
 	var copied []string
 	err := c.db.transact(ctx, func(tx txn) (err error) {
 		revoke := `; revoke execute on function {schema}idempotency_replay_copy_row from public`
-		if _, err := tx.conn.ExecContext(ctx, tx.fill(createCopier)+literal(tx.fill(copierBody))+tx.fill(revoke)); err != nil {
+		if _, err := tx.conn.ExecContext(ctx, tx.fill(createCopier)+tables.Literal(tx.fill(copierBody))+tx.fill(revoke)); err != nil {
 			return err
 		}
 		copied, err = texts(ctx, tx, copiedTables)
@@ -64,9 +64,9 @@ func (c *command) startCopying(ctx context.Context) error {
 
 	for _, table := range without(c.record.written(), copied) {
 		create := `create trigger idempotency_replay after insert or update or delete on ` + table + ` for each row
-			when (current_setting('idempotency.replay', true) <> '') execute function {schema}idempotency_replay_copy_row(` + literal(table) + `)`
+			when (current_setting('idempotency.replay', true) <> '') execute function {schema}idempotency_replay_copy_row(` + tables.Literal(table) + `)`
 
-		for err = c.alter(ctx, create); sqlstate.Of(err) == lockNotAvailable; err = c.alter(ctx, create) {
+		for err = c.alter(ctx, create); sqlstate.IsLockTimeout(err); err = c.alter(ctx, create) {
 			c.printf("Waiting for the transactions that write to %s.\n", table)
 			wait.Sleep(ctx, lockTimeout)
 		}
@@ -253,7 +253,7 @@ func (c *command) findDifference(ctx context.Context, tx txn, part copiedPart, p
 		difference = differenceByKey
 	}
 
-	fill := strings.NewReplacer("{p}", prefix, "{part}", part.Name, "{name}", literal(part.Name), "{id}", strconv.FormatInt(c.record.ID, 10),
+	fill := strings.NewReplacer("{p}", prefix, "{part}", part.Name, "{name}", tables.Literal(part.Name), "{id}", strconv.FormatInt(c.record.ID, 10),
 		"{(r).key}", qualify("(r).", part.Key), "{t.key}", qualify("t.", part.Key))
 	if err := tx.exec(ctx, fill.Replace(copiedImages+difference+`analyze {p}old, {p}new, {p}intact`)); err != nil {
 		return fmt.Errorf("read the copy of %s, whose columns must not have changed: %w", part.Name, err)

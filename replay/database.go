@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -22,6 +21,9 @@ const connectTimeout = 20 * time.Second
 // database is the store's PostgreSQL database.
 type database struct {
 	stores.Parts
+
+	// fill replaces {schema} in a query.
+	fill func(query string) string
 }
 
 // txn is a transaction, either the command's own or an event's. Its methods fill in {schema}.
@@ -74,7 +76,7 @@ func (db database) exclusively(ctx context.Context, do func() error) error {
 // makes a statement fail instead of hiding rows from it.
 func (db database) transact(ctx context.Context, do func(tx txn) error) error {
 	return db.Tables.Write(ctx, func(conn tables.Conn) error {
-		tx := txn{conn: conn, scanRow: conn.Scan, fill: tables.In(db.Tables.Schema)}
+		tx := txn{conn: conn, scanRow: conn.Scan, fill: db.fill}
 
 		err := tx.exec(ctx, `set local statement_timeout = 0; set local lock_timeout = 0; set local row_security = off`)
 		if err != nil {
@@ -96,7 +98,7 @@ func (db database) join(raw any) txn {
 			return fmt.Errorf("a replay can't use a transaction of type %T", raw)
 		}
 	}
-	return txn{scanRow: scanRow, fill: tables.In(db.Tables.Schema)}
+	return txn{scanRow: scanRow, fill: db.fill}
 }
 
 func (tx txn) exec(ctx context.Context, query string, args ...any) error {
@@ -145,11 +147,6 @@ const rootName = `(pg_identify_object('pg_class'::regclass, coalesce(pg_partitio
 const isUserTable = `c.relkind in ('r', 'p', 'f') and c.relpersistence <> 't'
 	and c.relnamespace not in ('pg_catalog'::regnamespace, 'information_schema'::regnamespace)
 	and c.relname !~ '^idempotency_(claim|replay|replay_event|replay_copy)$'`
-
-// literal quotes text for a statement that can't have parameters.
-func literal(text string) string {
-	return "E'" + strings.NewReplacer(`\`, `\\`, `'`, `''`).Replace(text) + "'"
-}
 
 // without returns the names that are in none of the other lists.
 func without(names []string, others ...[]string) []string {

@@ -14,7 +14,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/rerun"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/wait"
 )
 
@@ -214,7 +213,8 @@ func (d *delivery) Respond(
 
 	var saved, response []byte
 	err := d.db.Tables.WithConn(ctx, nil, func(conn *sql.Conn) error {
-		query := tables.In(d.db.Tables.Schema)(`select request, answer from {schema}idempotency_call where name = $1 and key = $2`)
+		// The ledger's LookupCall would also search for an example response.
+		query := d.db.fill(`select request, answer from {schema}idempotency_call where name = $1 and key = $2`)
 		if err := conn.QueryRowContext(ctx, query, name, key).Scan(&saved, &response); !errors.Is(err, sql.ErrNoRows) {
 			return err
 		}

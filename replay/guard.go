@@ -202,7 +202,7 @@ func (d *delivery) probe(ctx context.Context, tx txn, suspects []column, handle 
 	stopped := d.refuse(errProbed)
 
 	changes, err := d.repeat(ctx, tx, handle)
-	if sqlstate.Of(err) == foreignKeyViolation && len(d.guard.tables) > 0 {
+	if sqlstate.Of(err) == sqlstate.ForeignKeyViolation && len(d.guard.tables) > 0 {
 		// The user's SQL removes the children of the event's rows, so the next probe leaves them all.
 		d.guard.tables = nil
 		return stopped
@@ -260,7 +260,7 @@ func isClockReading(values [2]json.RawMessage) bool {
 // repeat removes the event's rows as the undo would, runs the handler again, and returns its changes.
 func (d *delivery) repeat(ctx context.Context, tx txn, handle func() error) ([]change, error) {
 	var counts []int64
-	err := tx.scan(ctx, deletion(d.guard.tables, "select "+literal(d.event.id)+" as event_id"), nil, jsonColumn{&counts})
+	err := tx.scan(ctx, deletion(d.guard.tables, "select "+tables.Literal(d.event.id)+" as event_id"), nil, jsonColumn{&counts})
 	if err != nil {
 		return nil, err
 	}

@@ -104,7 +104,7 @@ func (c *command) inspectTable(ctx context.Context, tx txn, t *tablePreview, eve
 }
 
 // checkInserted fails if an event has put its ID in an existing row. An upsert locks the row first, which
-// leaves its transaction in xmax. So does inserting a row that refers to it, which makes this check useless.
+// leaves its transaction in xmax. A foreign key's lock looks the same, so referenced tables are skipped.
 func (c *command) checkInserted(ctx context.Context, tx txn, t *tablePreview) error {
 	var isUpserted bool
 	err := tx.scan(ctx, `select not exists (select from pg_constraint where confrelid = $2::text::regclass) and (select count(*) > 0`+
@@ -151,7 +151,8 @@ func (c *command) checkForgottenTables(ctx context.Context, tx txn, p *preview) 
 		var isWritten bool
 		query := `select count(*) > 0 from only ` + table.Part + ` t where t.xmin in (select writer from idempotency_sample)`
 
-		// The events may have updated older rows of a --table, but not if its event_id is no use.
+		// If the undo finds rows in a --table, the events' other rows there are older ones that they
+		// updated, unless they have no event ID.
 		if slices.ContainsFunc(p.tables, func(t tablePreview) bool { return t.name == table.Name && t.rows > 0 }) {
 			query += " and t.event_id is null"
 		}

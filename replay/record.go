@@ -102,7 +102,7 @@ func (n notes) checked() []string {
 
 // load reads the database's unfinished replay, if it has one.
 func (c *command) load(ctx context.Context) error {
-	c.record = record{SubscriberID: c.subscriberID}
+	c.record = record{}
 
 	return c.db.transact(ctx, func(tx txn) error {
 		var isOwner, exists bool
@@ -228,17 +228,16 @@ func (c *command) handlersToPause(ctx context.Context) ([]string, error) {
 		return []string{c.subscriberID}, nil
 	}
 
-	var withClaims []string
-	err := c.db.transact(ctx, func(tx txn) (err error) {
-		withClaims, err = texts(ctx, tx, `with recursive ids (id) as (
-				select min(subscriber_id) from {schema}idempotency_claim
-				union all
-				select (select min(subscriber_id) from {schema}idempotency_claim where subscriber_id > id) from ids where id is not null
-			) select id from ids where id is not null`)
-		return err
-	})
-
-	return union(c.session.SubscriberIDs, slices.DeleteFunc(withClaims, pause.Owns)), err
+	ids := slices.Clone(c.session.SubscriberIDs)
+	for id := ""; ; {
+		var err error
+		if id, err = c.db.Claims.NextSubscriber(ctx, id); id == "" {
+			return union(ids), err
+		}
+		if !pause.Owns(id) {
+			ids = append(ids, id)
+		}
+	}
 }
 
 // pause returns once the database refuses the handlers' events. It first records which pauses are the

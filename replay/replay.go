@@ -132,7 +132,7 @@ func findDatabase(ctx context.Context, router *message.Router) (database, error)
 		return database{}, errors.New("the store must be a single PostgreSQL database; " +
 			"for other stores, see docs/guides/recover.md#replay-on-mysql-or-sqlite")
 	}
-	return database{found[0].Parts}, nil
+	return database{Parts: found[0].Parts, fill: tables.In(found[0].Tables.Schema)}, nil
 }
 
 // startRouter runs the router, which then fills in the session.

@@ -8,16 +8,13 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 const (
 	// eventsPerInsert bounds the size of a statement.
 	eventsPerInsert = 20_000
-
-	foreignKeyViolation = "23503"
 
 	// lockedTables lists the tables that this transaction has written to, or tried to. Unlike a
 	// trigger, its locks cover every table. TRUNCATE takes the second mode.
@@ -186,7 +183,7 @@ func (c *command) matchOf(ctx context.Context, tx txn, table string) (string, er
 	}
 
 	// A column of that name may also be about the user's own subscribers.
-	isOwn := `t.subscriber_id::text = ` + literal(c.subscriberID)
+	isOwn := `t.subscriber_id::text = ` + tables.Literal(c.subscriberID)
 	var isShared bool
 	err = tx.scan(ctx, `select exists (select from `+table+` t where `+isOwn+`)`, nil, &isShared)
 	if isShared {
@@ -219,15 +216,15 @@ func (c *command) runUndoSQL(ctx context.Context, tx txn, p *preview) ([]string,
 	}
 
 	for name, query := range removed {
-		table := pgx.Identifier{"removed_" + name}.Sanitize()
+		table := tables.Quote(`"`, "removed_"+name)
 		if err := tx.exec(ctx, `create temporary table `+table+` on commit drop as `+query+`; analyze `+table); err != nil {
 			return nil, err
 		}
 	}
 
 	// EXECUTE refuses a COMMIT, which would make the rehearsal real.
-	block := `begin execute ` + literal(c.record.UndoSQL) + `; end`
-	if _, err := tx.conn.ExecContext(ctx, `do `+literal(block)); err != nil {
+	block := `begin execute ` + tables.Literal(c.record.UndoSQL) + `; end`
+	if _, err := tx.conn.ExecContext(ctx, `do `+tables.Literal(block)); err != nil {
 		return nil, fmt.Errorf("--undo-sql failed; it must be plain SQL, without BEGIN or COMMIT: %w", err)
 	}
 
@@ -249,7 +246,7 @@ func (c *command) removeRows(ctx context.Context, tx txn, p *preview) error {
 	counts, err := countWrites(ctx, tx, func() error {
 		return tx.scan(ctx, deletion(p.tables, c.listedEvents()), nil, jsonColumn{&removed})
 	})
-	if sqlstate.Of(err) == foreignKeyViolation {
+	if sqlstate.Of(err) == sqlstate.ForeignKeyViolation {
 		return fmt.Errorf("other rows refer to the ones to remove; %s: %w", referencedAdvice, err)
 	}
 	if err != nil {
@@ -293,10 +290,10 @@ const referencedAdvice = "if the handler wrote those too, add their --table or r
 
 // deletion returns a statement that deletes some events' rows, and returns each table's count. Foreign
 // keys are checked at the end of a statement, so the order of the tables doesn't matter.
-func deletion(tables []tablePreview, events string) string {
+func deletion(previews []tablePreview, events string) string {
 	deletes := []string{"nothing as (select)"}
 	var counts []string
-	for i, t := range tables {
+	for i, t := range previews {
 		deletes = append(deletes, fmt.Sprintf("deleted_%d as (delete%s returning 1)", i, t.where(events)))
 		counts = append(counts, fmt.Sprintf("(select count(*) from deleted_%d)", i))
 	}

@@ -35,6 +35,12 @@ func Quote(quote, text string) string {
 	return quote + strings.ReplaceAll(text, quote, quote+quote) + quote
 }
 
+// Literal quotes text for a PostgreSQL statement that can't have parameters. The result doesn't depend
+// on standard_conforming_strings.
+func Literal(text string) string {
+	return "e" + Quote("'", strings.ReplaceAll(text, `\`, `\\`))
+}
+
 // Unquote returns the plain name of a quoted schema, without the trailing dot. It panics if quoted
 // is empty.
 func Unquote(quoted string) string {

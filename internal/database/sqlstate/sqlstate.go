@@ -12,6 +12,7 @@ import (
 // These are the SQLSTATEs that are checked for individually.
 const (
 	DivisionByZero        = "22012"
+	ForeignKeyViolation   = "23503"
 	InFailedTransaction   = "25P02"
 	SerializationFailure  = "40001"
 	InsufficientPrivilege = "42501"

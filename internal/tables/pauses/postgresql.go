@@ -76,15 +76,15 @@ func (d postgreSQL) createTriggers(ctx context.Context, pauses []Pause, lockWait
 		for _, p := range pauses {
 			script = append(script, fmt.Sprintf(
 				"create trigger %s after insert on %s for each row when (new.subscriber_id = %s) execute function %s",
-				p.trigger(), d.claimTable(), pgLiteral(p.SubscriberID), d.Schema+pgFunction))
+				p.trigger(), d.claimTable(), tables.Literal(p.SubscriberID), d.Schema+pgFunction))
 		}
 
 		// The table's owner couldn't restore a dump with another role's function in it.
 		if isMissing {
-			script = append(script, "do "+pgLiteral(fmt.Sprintf("begin execute %s || "+
+			script = append(script, "do "+tables.Literal(fmt.Sprintf("begin execute %s || "+
 				"(select relowner::regrole::text from pg_class where oid = %s::regclass); "+
 				"exception when insufficient_privilege then null; end",
-				pgLiteral("alter function "+d.Schema+pgFunction+" owner to "), pgLiteral(d.claimTable()))))
+				tables.Literal("alter function "+d.Schema+pgFunction+" owner to "), tables.Literal(d.claimTable()))))
 		}
 
 		_, err = conn.ExecContext(ctx, strings.Join(script, ";\n"))
@@ -104,7 +104,7 @@ func (d postgreSQL) dropTriggers(ctx context.Context, names []string, lockWait t
 			script += "drop trigger if exists " + name + " on " + d.claimTable() + ";\n"
 		}
 
-		script += "do " + pgLiteral("begin drop function "+d.Schema+pgFunction+"; exception "+
+		script += "do " + tables.Literal("begin drop function "+d.Schema+pgFunction+"; exception "+
 			"when dependent_objects_still_exist or insufficient_privilege or undefined_function then null; end")
 
 		_, err := conn.ExecContext(ctx, script)
@@ -157,9 +157,4 @@ func (d postgreSQL) alter(ctx context.Context, lockWait time.Duration, do func(c
 
 func (d postgreSQL) claimTable() string {
 	return d.Schema + "idempotency_claim"
-}
-
-// pgLiteral quotes text in a way that doesn't depend on standard_conforming_strings.
-func pgLiteral(text string) string {
-	return "e" + tables.Quote("'", strings.ReplaceAll(text, `\`, `\\`))
 }
