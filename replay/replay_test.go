@@ -16,7 +16,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/jackc/pgx/v5"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -285,11 +284,13 @@ func TestOtherHandlersWaitAndKeepTheirOwnPauses(t *testing.T) {
 	s.cli("pause shipping.deadline")
 	s.cli("pause " + handler)
 
+	var atQuestion string
 	_, err := s.run(t.Context(), readerFunc(func([]byte) (int, error) {
-		assert.Contains(t, s.pauses(), "(paused) shipping.cancel")
+		atQuestion = s.pauses()
 		return 0, io.EOF
 	}), "--since SINCE"+allTables)
 	require.ErrorContains(t, err, "wasn't confirmed")
+	require.Contains(t, atQuestion, "(paused) shipping.cancel")
 	require.Equal(t, "(paused) shipping.deadline, (paused) shipping.label", s.pauses())
 
 	s.stopAt("o-07", whole)
