@@ -134,6 +134,25 @@ func TestCorrectedEventNeedsItsPayload(t *testing.T) {
 	s.requireRight()
 }
 
+func TestPurgeKeepsTheCallsOfTheBacklog(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	charge := idempotency.Call[int, int]{Name: "charge", Do: func(context.Context, string, int) (int, error) { return 1, nil }}
+	s.before = func(msg *message.Message) error {
+		_, err := charge.Once(msg.Context(), msg.UUID, 1)
+		return err
+	}
+	s.incident()
+	s.cli("pause " + handler)
+	s.sql("update idempotency_claim set claimed_at = now() - interval '20 days' where event_id = 'pause@0'")
+	s.sql("update idempotency_call set begun_at = now() - interval '40 days', held_until = now() - interval '40 days'")
+
+	s.succeeds(whole)
+	s.cli("purge-calls charge --older-than 30d")
+
+	require.Equal(t, "12", s.value("select count(*) from idempotency_call"))
+}
+
 func TestFinalFailuresStand(t *testing.T) {
 	t.Parallel()
 	s := newShop(t)

@@ -215,9 +215,12 @@ func (c *command) advance(ctx context.Context, tx txn, next state, action string
 		return err
 	}
 
-	author := &audit.Author{User: cmdline.UserName(), Action: action}
 	position := fmt.Sprintf("replay %d, %s", c.record.ID, strings.TrimPrefix(c.record.scope(), "--"))
-	_, err := c.db.Audit.SaveIn(ctx, tx.conn, author, []audit.Subject{{SubscriberID: c.subscriberID, Position: position}})
+	return c.audit(ctx, tx, action, audit.Subject{SubscriberID: c.subscriberID, Position: position})
+}
+
+func (c *command) audit(ctx context.Context, tx txn, action string, subjects ...audit.Subject) error {
+	_, err := c.db.Audit.SaveIn(ctx, tx.conn, &audit.Author{User: cmdline.UserName(), Action: action}, subjects)
 	return err
 }
 
@@ -296,7 +299,7 @@ func (c *command) end(ctx context.Context) error {
 // release resumes handlers, and then runs a statement that ends the replay in $1.
 func (c *command) release(ctx context.Context, subscriberIDs []string, statement string) error {
 	if len(subscriberIDs) > 0 {
-		if err := c.db.Pauses.Resume(ctx, subscriberIDs...); err != nil {
+		if err := c.resume(ctx, subscriberIDs); err != nil {
 			return err
 		}
 		c.printf("Resumed %s.\n", strings.Join(subscriberIDs, ", "))
@@ -307,4 +310,25 @@ func (c *command) release(ctx context.Context, subscriberIDs []string, statement
 		return tx.exec(ctx, `with marker as (delete from {schema}idempotency_claim where subscriber_id = $2) `+statement,
 			c.record.ID, pause.ReplayPrefix+c.subscriberID)
 	})
+}
+
+// resume first records how long each handler has waited, so that purge-calls keeps its backlog's calls.
+func (c *command) resume(ctx context.Context, subscriberIDs []string) error {
+	paused, err := c.db.Pauses.List(ctx)
+	if err != nil {
+		return err
+	}
+
+	var subjects []audit.Subject
+	for _, p := range paused {
+		if slices.Contains(subscriberIDs, p.SubscriberID) {
+			subjects = append(subjects, audit.Subject{SubscriberID: p.SubscriberID, Position: p.PausedAt.UTC().Format(audit.PausedSince)})
+		}
+	}
+	if len(subjects) > 0 {
+		if err := c.db.transact(ctx, func(tx txn) error { return c.audit(ctx, tx, audit.Resume, subjects...) }); err != nil {
+			return err
+		}
+	}
+	return c.db.Pauses.Resume(ctx, subscriberIDs...)
 }

@@ -96,7 +96,7 @@ func TestReplayEndsLikeARunWithoutTheBug(t *testing.T) {
 			require.Contains(t, out, "Run 9 events from orders again")
 			require.Contains(t, out, "label: 9 rows removed, 9 inserted")
 			require.Equal(t, "(12,orders)", s.table("(select count(*), topic from idempotency_claim group by topic)"))
-			require.Equal(t, "replay replay-finished", s.value("select string_agg(action, ' ' order by changed_at) from idempotency_change"))
+			require.Equal(t, "replay replay-finished resume", s.value("select string_agg(action, ' ' order by changed_at) from idempotency_change"))
 			require.Empty(t, s.log.With("level=ERROR"))
 
 			s.deliver(s.archive...)

@@ -152,7 +152,7 @@ func (o *OldCalls) countBackFrom(at time.Time, reason string) {
 func (o *OldCalls) keepForReplays(ctx context.Context, db stores.Database, now time.Time) error {
 	replays, err := db.Queries.ListReplays(ctx, now.Add(-o.age))
 	for _, r := range replays {
-		if pausedAt, err := time.Parse(pausedSinceLayout, r.Position); err == nil {
+		if pausedAt, err := time.Parse(audit.PausedSince, r.Position); err == nil {
 			o.countBackFrom(pausedAt, r.SubscriberID+" was paused")
 			continue
 		}
