@@ -111,10 +111,11 @@ func pauseLeavesOtherClaimsIntact(t *testing.T, d dbtest.Driver) {
 	require.Equal(t, 1, dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_produced_message"))
 	require.Equal(t, 1, dbtest.SelectInt(t, s.Pool, "select count(distinct claimed_at) from idempotency_claim where subscriber_id = 'shipping'"))
 
-	// This is what a batch of the previous release inserts.
+	// This is how the previous release claims an event, whose messages it would then fail to store.
 	if d.Is("MySQL") {
-		s.insertClaim("shipping", "3", "orders", "1970-01-01T00:00:00.000")
-		require.Zero(t, dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_claim where claimed_at < '2001-01-01'"))
+		_, err := s.Pool.ExecContext(t.Context(), `insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at)
+			values ('shipping', '3', 'orders', cast(19700101 as datetime(6)) + interval last_insert_id(3600000000000001) div 2 microsecond)`)
+		require.ErrorContains(t, err, "drop trigger idempotency_pause_")
 	}
 }
 

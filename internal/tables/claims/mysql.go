@@ -170,24 +170,25 @@ const (
 	// clock, but SYSDATE ignores it.
 	mySQLClockCorrection = `timestampdiff(microsecond, now(6), sysdate(6))`
 
-	// mySQLInsertID packs the time and a flag into one integer for [decodeInsertID].
-	mySQLInsertID = `2 * (` + mySQLSessionMicros + ` + ` + mySQLClockCorrection + `) + ({sessionNeedsSetup})`
+	// mySQLInsertID packs the time and a flag into one integer for [decodeInsertID]. A pause's trigger
+	// refuses a factor of 2, which marks the previous release.
+	mySQLInsertID = `4 * (` + mySQLSessionMicros + ` + ` + mySQLClockCorrection + `) + ({sessionNeedsSetup})`
 
 	// mySQLClaimedAt evaluates to the current time, and reports it to the client as a side effect.
 	//
 	// MySQL has no RETURNING, but its response to every INSERT includes an ID that the statement
 	// can set. Using that takes a third less time than following up with a SELECT. LAST_INSERT_ID
-	// returns its argument, so halving the result gives the time back.
+	// returns its argument, so dividing the result gives the time back.
 	mySQLClaimedAt = `cast(` + mySQLEpoch + ` as datetime(6)) + interval last_insert_id(
 				` + mySQLInsertID + `
-			) div 2 microsecond`
+			) div 4 microsecond`
 )
 
 // decodeInsertID unpacks the ID that [mySQLClaimedAt] sets: the lowest bit says whether the session
 // needs setup, and the rest is the time.
 func decodeInsertID(id int64) mySQLClaimResult {
 	return mySQLClaimResult{
-		claimedAt:         time.UnixMicro(id / 2).UTC(),
+		claimedAt:         time.UnixMicro(id / 4).UTC(),
 		sessionNeedsSetup: id%2 == 1,
 	}
 }

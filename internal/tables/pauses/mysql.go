@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"fmt"
 	"math"
-	"strconv"
 	"strings"
 	"time"
 
@@ -13,28 +12,32 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// mySQLTrigger is the part of CREATE TRIGGER that follows the name. $1 is the subscriber ID, and $2
-// and $3 are the key of the pause's row.
+// mySQLTrigger creates the trigger {name}. $1 is the subscriber ID, and $2 and $3 are the key of the
+// pause's row.
 //
 // No line may end with a semicolon, where [tables.Conn] would split the statement.
 //
-// The locking reads see the latest version of a row at any isolation level, and unlike plain reads,
-// they don't fix the handler's snapshot. The table names have no schema, because MariaDB keeps the
+// The locking read sees the latest version of a row at any isolation level, and unlike a plain read,
+// it doesn't fix the handler's snapshot. The table's name has no schema, because MariaDB keeps the
 // statement's text, and a dump would then create its trigger in the original database.
-//
-// While the table has a trigger, the previous release takes the time of every claim for 1970. It
-// would store that time in a batch's other claims, and retention would delete them at once. The
-// trigger runs before the insert so that it can correct them, and so has to look for duplicates.
-var mySQLTrigger = ` before insert on idempotency_claim for each row begin
-	if new.claimed_at = '1970-01-01' then set new.claimed_at = utc_timestamp(6); end if; if new.subscriber_id = $1 and ` + isOrdinary + ` then
-		if exists (` + mySQLClaim("$2", "$3") + `) then
-			if not exists (` + mySQLClaim("new.subscriber_id", "new.event_id") + `) then
-				signal sqlstate '` + refusalState + `' set mysql_errno = ` + strconv.Itoa(refusalNumber) + `,
-					message_text = '` + refusalText + `'; end if; end if; end if; end`
+var mySQLTrigger = `create trigger {name} after insert on idempotency_claim for each row begin
+	if ` + isOrdinary + ` then
+		if new.subscriber_id = $1 then
+			if exists (select 1 from idempotency_claim force index (primary) where subscriber_id = $2 and event_id = $3 lock in share mode) then
+				` + mySQLRefusal(refusalText) + `; end if; end if; if ` + isFromPreviousRelease + ` then
+			` + mySQLRefusal("this release would lose messages beside a pause; resume, and then run: drop trigger {name}") + `; end if; end if; end`
 
-func mySQLClaim(subscriberID, eventID string) string {
-	return "select 1 from idempotency_claim force index (primary) where subscriber_id = " + subscriberID +
-		" and event_id = " + eventID + " lock in share mode"
+// isFromPreviousRelease is an SQL condition that's true if the previous release is claiming an event.
+//
+// Any trigger keeps a claim's time out of the server's response, and that release then commits the
+// event without storing its messages. Only its claims set an insert ID of twice their time. Its check
+// of the tables and its pauses may pass, since its CLI needs them.
+const isFromPreviousRelease = `last_insert_id() div 2 = timestampdiff(microsecond, 19700101, new.claimed_at)
+			and new.event_id not in ('', '` + pause.EventID + `')`
+
+// mySQLRefusal returns the statement that refuses a claim. MySQL allows a text of 128 characters.
+func mySQLRefusal(text string) string {
+	return fmt.Sprintf("signal sqlstate '%s' set mysql_errno = %d, message_text = '%s'", refusalState, refusalNumber, text)
 }
 
 // mySQL also serves Vitess, which only gets the rows.
@@ -61,7 +64,7 @@ func (d mySQL) triggersArgs() []any {
 func (d mySQL) createTriggers(ctx context.Context, pauses []Pause, lockWait time.Duration) error {
 	return d.alter(ctx, lockWait, func(conn tables.Conn) error {
 		for _, p := range pauses {
-			_, err := conn.ExecContext(ctx, "create trigger "+p.trigger()+mySQLTrigger,
+			_, err := conn.ExecContext(ctx, strings.ReplaceAll(mySQLTrigger, "{name}", p.trigger()),
 				p.SubscriberID, pause.Prefix+p.SubscriberID, pause.EventID)
 			if err != nil {
 				return err

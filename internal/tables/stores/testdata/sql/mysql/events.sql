@@ -5,8 +5,8 @@ start transaction read write;
 	savepoint idempotency_claim;
 	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
 	values ($1, $2, $3, $4, cast(19700101 as datetime(6)) + interval last_insert_id(
-	2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
-	) div 2 microsecond);
+	4 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
+	) div 4 microsecond);
 
 -- claims.Statements.PrepareSession
 set session wait_timeout = 1800;
@@ -306,8 +306,8 @@ start transaction read write;
 	savepoint idempotency_claim;
 	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
 	values (_binary'shipping', _binary'1@7', _binary'', null, cast(19700101 as datetime(6)) + interval last_insert_id(
-	2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
-	) div 2 microsecond);
+	4 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
+	) div 4 microsecond);
 
 -- Commit
 release savepoint idempotency_claim;

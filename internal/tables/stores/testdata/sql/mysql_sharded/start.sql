@@ -138,8 +138,8 @@ explain
 explain 
 	insert into `shop`.idempotency_claim (shard_key, subscriber_id, event_id, topic, fingerprint, claimed_at)
 	values (_binary'0', _binary'', _binary'', _binary'', null, cast(19700101 as datetime(6)) + interval last_insert_id(
-	2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
-	) div 2 microsecond);
+	4 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
+	) div 4 microsecond);
 
 -- Open
 explain insert into `shop`.idempotency_produced_message (shard_key, subscriber_id, event_id, position, uuid, metadata, payload)

@@ -5,8 +5,8 @@ start transaction read write;
 	savepoint idempotency_claim;
 	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
 	values ($1, $2, $3, $4, cast(19700101 as datetime(6)) + interval last_insert_id(
-	2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@transaction_isolation <> 'REPEATABLE-READ')
-	) div 2 microsecond);
+	4 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@transaction_isolation <> 'REPEATABLE-READ')
+	) div 4 microsecond);
 
 -- claims.Statements.PrepareSession
 set session wait_timeout = 1800;
@@ -308,8 +308,8 @@ start transaction read write;
 	savepoint idempotency_claim;
 	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
 	values (_binary'shipping', _binary'1@7', _binary'', null, cast(19700101 as datetime(6)) + interval last_insert_id(
-	2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@transaction_isolation <> 'REPEATABLE-READ')
-	) div 2 microsecond);
+	4 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@transaction_isolation <> 'REPEATABLE-READ')
+	) div 4 microsecond);
 
 -- Insert
 rollback;
@@ -320,8 +320,8 @@ start transaction read write;
 	savepoint idempotency_claim;
 	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
 	values (_binary'shipping', _binary'1@7', _binary'', null, cast(19700101 as datetime(6)) + interval last_insert_id(
-	2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@transaction_isolation <> 'REPEATABLE-READ')
-	) div 2 microsecond);
+	4 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@transaction_isolation <> 'REPEATABLE-READ')
+	) div 4 microsecond);
 
 -- Insert with a level
 set session transaction isolation level serializable;
@@ -330,8 +330,8 @@ start transaction read write;
 	savepoint idempotency_claim;
 	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
 	values (_binary'shipping', _binary'1@7', _binary'', null, cast(19700101 as datetime(6)) + interval last_insert_id(
-	2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@transaction_isolation <> 'REPEATABLE-READ')
-	) div 2 microsecond);
+	4 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@transaction_isolation <> 'REPEATABLE-READ')
+	) div 4 microsecond);
 
 -- Check
 release savepoint idempotency_claim;
