@@ -88,7 +88,7 @@ func (c *command) inspectTable(ctx context.Context, tx txn, t *tablePreview, eve
 	}
 
 	// A restored copy has one transaction for everything, including the handler's own claims.
-	others, err := texts(ctx, tx, `select min(subscriber_id) from {schema}idempotency_claim
+	others, err := textsByWriter(ctx, tx, `select min(subscriber_id) from {schema}idempotency_claim
 		where xmin in (select t.xmin`+changed+`) group by xmin
 		having min(claimed_at) = max(claimed_at) and bool_and(subscriber_id <> $1) limit 1`, args...)
 	if err != nil {
@@ -187,7 +187,7 @@ func (c *command) checkUndoSQL(ctx context.Context, tx txn) error {
 		return nil
 	}
 
-	resets, err := texts(ctx, tx, `select left(source || ' ' || changes, 200) from {schema}idempotency_replay_copy c
+	resets, err := textsByWriter(ctx, tx, `select left(source || ' ' || changes, 200) from {schema}idempotency_replay_copy c
 		where replay_id = $2 and writer <> pg_current_xact_id()::xid and jsonb_path_exists(changes, '$.*[0] ? (@.type() != "number")')
 			and not exists (select from (`+allOwnWriters+`) own where own.writer = c.writer) limit 3`, c.subscriberID, c.record.ID)
 	if err == nil && len(resets) > 0 {
@@ -201,7 +201,7 @@ func (c *command) checkUndoSQL(ctx context.Context, tx txn) error {
 func (c *command) findLeftovers(ctx context.Context, tx txn) ([]string, error) {
 	var leftovers []string
 	for _, table := range c.record.checked() {
-		rows, err := texts(ctx, tx, `select left($3 || ' ' || to_json(t.*), 200) from `+table+` t where t.xmin in (
+		rows, err := textsByWriter(ctx, tx, `select left($3 || ' ' || to_json(t.*), 200) from `+table+` t where t.xmin in (
 			select e.writer from {schema}idempotency_replay r join {schema}idempotency_replay_event e on e.replay_id = r.id
 			where r.subscriber_id = $1 and e.event_id in (`+c.listedEvents()+`)) limit $2`, c.subscriberID, maxListed, table)
 		if err != nil {
@@ -210,4 +210,18 @@ func (c *command) findLeftovers(ctx context.Context, tx txn) ([]string, error) {
 		leftovers = append(leftovers, rows...)
 	}
 	return leftovers, nil
+}
+
+// textsByWriter is [texts] for a query that joins rows by their transactions. No index covers those, so a
+// nested loop takes quadratic time, and a LIMIT or stale statistics would make PostgreSQL choose one.
+func textsByWriter(ctx context.Context, tx txn, query string, args ...any) ([]string, error) {
+	if err := tx.exec(ctx, `set local enable_nestloop = off`); err != nil {
+		return nil, err
+	}
+
+	values, err := texts(ctx, tx, query, args...)
+	if err != nil {
+		return nil, err
+	}
+	return values, tx.exec(ctx, `set local enable_nestloop = default`)
 }
