@@ -15,7 +15,7 @@ func (c *command) printPlan(events *eventList, p *preview) {
 		step("Run your SQL, which writes to %s.", strings.Join(c.record.UndoTables, ", "))
 	}
 	for _, t := range p.tables {
-		step("Move %d rows of %s to a copy. Their replacements get new serial IDs.", t.rows, t.name)
+		step("Move %d rows of %s to a copy. Any serial IDs will change.", t.rows, t.name)
 		if without := int64(len(events.inOrder)) - t.events; without > 0 {
 			step("  %d events have no row there. If other code deleted their rows, the replay brings them back.", without)
 		}
@@ -148,7 +148,7 @@ func (c *command) printResult(ctx context.Context) error {
 		}
 		c.printf("To list them all, run: %s\n", callsQuery)
 	}
-	c.printf("To see the old and new rows, run: select * %s\n", copyOf)
+	c.printf("The copy has each row before and after the replay. To see a few, run: select * %s limit 20\n", copyOf)
 
 	if len(leftovers) > 0 {
 		return fmt.Errorf("the events didn't rewrite some rows that they wrote the first time, perhaps because the handler checks a version; "+
