@@ -113,9 +113,11 @@ func pauseLeavesOtherClaimsIntact(t *testing.T, d dbtest.Driver) {
 
 	// This is how the previous release claims an event, whose messages it would then fail to store.
 	if d.Is("MySQL") {
-		_, err := s.Pool.ExecContext(t.Context(), `insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at)
-			values ('shipping', '3', 'orders', cast(19700101 as datetime(6)) + interval last_insert_id(3600000000000001) div 2 microsecond)`)
-		require.ErrorContains(t, err, "drop trigger idempotency_pause_")
+		for _, id := range []string{"shipping", "label"} {
+			_, err := s.Pool.ExecContext(t.Context(), `insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at)
+				values (?, '3', 'orders', cast(19700101 as datetime(6)) + interval last_insert_id(3600000000000001) div 2 microsecond)`, id)
+			require.ErrorContains(t, err, "drop trigger idempotency_pause_")
+		}
 	}
 }
 

@@ -17,15 +17,16 @@ import (
 //
 // No line may end with a semicolon, where [tables.Conn] would split the statement.
 //
+// The previous release logs only the first error of an outage, so its refusal comes first.
+//
 // The locking read sees the latest version of a row at any isolation level, and unlike a plain read,
 // it doesn't fix the handler's snapshot. The table's name has no schema, because MariaDB keeps the
 // statement's text, and a dump would then create its trigger in the original database.
-var mySQLTrigger = `create trigger {name} after insert on idempotency_claim for each row begin
-	if ` + isOrdinary + ` then
-		if new.subscriber_id = $1 then
-			if exists (select 1 from idempotency_claim force index (primary) where subscriber_id = $2 and event_id = $3 lock in share mode) then
-				` + mySQLRefusal(refusalText) + `; end if; end if; if ` + isFromPreviousRelease + ` then
-			` + mySQLRefusal("this release would lose messages beside a pause; resume, and then run: drop trigger {name}") + `; end if; end if; end`
+var mySQLTrigger = `create trigger {name} after insert on idempotency_claim for each row if ` + isOrdinary + ` then
+	if ` + isFromPreviousRelease + ` then
+		` + mySQLRefusal("this release would lose messages beside a pause; resume, and then run: drop trigger {name}") + `; elseif new.subscriber_id = $1 then
+		if exists (select 1 from idempotency_claim force index (primary) where subscriber_id = $2 and event_id = $3 lock in share mode) then
+			` + mySQLRefusal(refusalText) + `; end if; end if; end if`
 
 // isFromPreviousRelease is an SQL condition that's true if the previous release is claiming an event.
 //
@@ -33,7 +34,7 @@ var mySQLTrigger = `create trigger {name} after insert on idempotency_claim for 
 // event without storing its messages. Only its claims set an insert ID of twice their time. Its check
 // of the tables and its pauses may pass, since its CLI needs them.
 const isFromPreviousRelease = `last_insert_id() div 2 = timestampdiff(microsecond, 19700101, new.claimed_at)
-			and new.event_id not in ('', '` + pause.EventID + `')`
+		and new.event_id not in ('', '` + pause.EventID + `')`
 
 // mySQLRefusal returns the statement that refuses a claim. MySQL allows a text of 128 characters.
 func mySQLRefusal(text string) string {
