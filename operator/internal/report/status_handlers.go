@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// A handler's chart covers chartPeriod, with one bar for every 6 hours. page.html repeats
+	// A handler's chart covers chartPeriod, with one bar for every 6 hours. overview.html repeats
 	// both values.
 	chartPeriod = 14 * 24 * time.Hour
 	chartBars   = 56

@@ -11,7 +11,7 @@ import (
 )
 
 // webSkipTimeout is how long a skip waits for the user to restart a hanging instance. Proxies often
-// abort a request after a minute. The confirmation page in page.html quotes this value.
+// abort a request after a minute. The page in confirm.html quotes this value.
 const webSkipTimeout = 50 * time.Second
 
 // These are the fields of the confirmation forms in the templates.
