@@ -151,9 +151,11 @@ func (s *MemStore) addCallLocked(intent idempotency.CallIntent) *memCall {
 
 	call := &memCall{
 		record: idempotency.CallRecord{
-			CallID:  intent.CallID,
-			Request: bytes.Clone(intent.Request),
-			BegunAt: time.Now(),
+			CallID:      intent.CallID,
+			Request:     bytes.Clone(intent.Request),
+			Event:       intent.Event,
+			OrderingKey: intent.OrderingKey,
+			BegunAt:     time.Now(),
 		},
 	}
 	s.calls[intent.CallID] = call

@@ -158,8 +158,8 @@ func (c *command) restoreClaims(ctx context.Context, tx txn) error {
 	const join = `{schema}idempotency_replay_event e where c.subscriber_id = $1 and e.replay_id = $2 and e.event_id = c.event_id`
 	for _, statement := range []string{
 		`delete from {schema}idempotency_claim c using ` + join,
-		`insert into {schema}idempotency_claim (subscriber_id, event_id, claimed_at, topic, fingerprint)
-			select $1, event_id, claimed_at, '` + pause.ReplayTopic + `', fingerprint
+		`insert into {schema}idempotency_claim (subscriber_id, event_id, claimed_at, topic, fingerprint, ordering_key)
+			select $1, event_id, claimed_at, '` + pause.ReplayTopic + `', fingerprint, ordering_key
 			from {schema}idempotency_replay_event where replay_id = $2 and claimed_at is not null`,
 		`update {schema}idempotency_claim c set topic = e.topic from ` + join,
 	} {

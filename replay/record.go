@@ -27,12 +27,13 @@ const createTables = `
 
 	-- The events to run, with their old claims. writer is the transaction that processed the event.
 	create table {schema}idempotency_replay_event (
-		replay_id   bigint not null references {schema}idempotency_replay on delete cascade,
-		event_id    text collate "C" not null,
-		claimed_at  timestamptz, -- null if a rebuild found no claim
-		topic       text,
-		fingerprint bytea,
-		writer      xid,
+		replay_id    bigint not null references {schema}idempotency_replay on delete cascade,
+		event_id     text collate "C" not null,
+		claimed_at   timestamptz, -- null if a rebuild found no claim
+		topic        text,
+		fingerprint  bytea,
+		writer       xid,
+		ordering_key bytea,
 		primary key (replay_id, event_id)
 	);
 
@@ -105,9 +106,10 @@ func (c *command) load(ctx context.Context) error {
 	c.record = record{}
 
 	return c.db.transact(ctx, func(tx txn) error {
-		var isOwner, exists bool
-		err := tx.scan(ctx, `select pg_has_role(relowner, 'usage'), to_regclass('{schema}idempotency_replay') is not null
-			from pg_class where oid = '{schema}idempotency_claim'::regclass`, nil, &isOwner, &exists)
+		var isOwner, exists, hasKeys bool
+		err := tx.scan(ctx, `select pg_has_role(relowner, 'usage'), to_regclass('{schema}idempotency_replay') is not null,
+				exists (select from pg_attribute where attrelid = to_regclass('{schema}idempotency_replay_event') and attname = 'ordering_key')
+			from pg_class where oid = '{schema}idempotency_claim'::regclass`, nil, &isOwner, &exists, &hasKeys)
 		switch {
 		case err != nil:
 			return err
@@ -115,6 +117,13 @@ func (c *command) load(ctx context.Context) error {
 			return errors.New("this role doesn't own the library's tables; connect as the role that runs your migrations")
 		case !exists:
 			return tx.exec(ctx, createTables)
+		}
+
+		// Tables from before schema 7 may hold an unfinished replay.
+		if !hasKeys {
+			if err := tx.exec(ctx, `alter table {schema}idempotency_replay_event add column ordering_key bytea`); err != nil {
+				return err
+			}
 		}
 
 		// The lock waits for the last transaction of a command that was killed.

@@ -136,9 +136,10 @@ func (c *command) saveEvents(ctx context.Context, tx txn, events *eventList) err
 		}
 
 		err := tx.exec(ctx, `insert into {schema}idempotency_replay_event
-			select $1, e.id, c.claimed_at, c.topic, nullif(e.fingerprint, ''), c.xmin
+			select $1, e.id, c.claimed_at, c.topic, nullif(e.fingerprint, ''), c.xmin, c.ordering_key
 			from unnest($3::text[], $4::bytea[]) e (id, fingerprint) left join lateral (
-				select claimed_at, topic, xmin from {schema}idempotency_claim where subscriber_id = (select $2::text) and event_id = e.id offset 0
+				select claimed_at, topic, xmin, ordering_key from {schema}idempotency_claim
+				where subscriber_id = (select $2::text) and event_id = e.id offset 0
 			) c on true`, c.record.ID, c.subscriberID, ids, fingerprints)
 		if err != nil {
 			return err

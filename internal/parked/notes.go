@@ -8,6 +8,10 @@ type Notes struct {
 	// Kafka is nil if the message came from another broker.
 	Kafka *KafkaRecord `json:"kafka,omitempty"`
 
+	// OrderingKey is the one for the event's claim, in its stored form. It differs from [Event.Key] if
+	// parking has a key function of its own or has fallen back on the broker's key.
+	OrderingKey []byte `json:"ordering_key,omitempty"`
+
 	// Correction is the payload that an operator wants the handler to get instead of the original,
 	// or nil. It's also what makes the event keep its ID and fingerprint, so a correction of only the
 	// metadata repeats the payload here, even if that's empty.

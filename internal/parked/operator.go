@@ -60,6 +60,13 @@ type Operator interface {
 	// IDs, so its result says nothing about a message's content.
 	SearchIDs(ctx context.Context, text string, limit int) ([]Summary, error)
 
+	// ListQueues returns the first limit events in each name's queue for an ordering key.
+	ListQueues(ctx context.Context, key string, limit int) ([]Summary, error)
+
+	// ListOutsideQueues scans the table for up to limit other events with the ordering key. Those belong
+	// to no queue, or to one under a key that parking has chosen itself. See [Notes.OrderingKey].
+	ListOutsideQueues(ctx context.Context, key string, limit int) ([]Summary, error)
+
 	// GroupOf returns the group of the event with a row ID. It returns "" if that event is gone, or
 	// joined its group after a [Group.Token] with the given revision was issued.
 	GroupOf(ctx context.Context, id, revision int64) (string, error)

@@ -112,3 +112,16 @@ func (b Bytes) Scan(value any) error {
 	}
 	return err
 }
+
+// Text is like [Bytes], but scans into a string.
+type Text struct {
+	To *string
+}
+
+// Scan implements [sql.Scanner].
+func (t Text) Scan(value any) error {
+	var data []byte
+	err := Bytes{To: &data}.Scan(value)
+	*t.To = string(data)
+	return err
+}

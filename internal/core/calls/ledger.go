@@ -3,6 +3,8 @@ package calls
 import (
 	"context"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
 )
 
 // Ledger is the part of a store that records calls. The root package documents it as CallLedger.
@@ -42,6 +44,9 @@ type Intent struct {
 	Holder  string
 	Timeout time.Duration
 	Repeat  time.Duration
+
+	Event       event.Key
+	OrderingKey string
 
 	FailedHolder string
 }

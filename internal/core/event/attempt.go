@@ -48,15 +48,16 @@ type Listener func(ctx context.Context, r Result)
 // documented here.
 type Result struct {
 	Info
-	Outcome    Outcome
-	Err        error
-	Produced   int
-	BatchSize  int
-	Took       Durations
-	ReceivedAt time.Time
-	ClaimedAt  time.Time
-	IsDeadlock bool
-	IsParked   bool
+	OrderingKey string
+	Outcome     Outcome
+	Err         error
+	Produced    int
+	BatchSize   int
+	Took        Durations
+	ReceivedAt  time.Time
+	ClaimedAt   time.Time
+	IsDeadlock  bool
+	IsParked    bool
 
 	// IsFailureHandled reports whether a failed event has a claim all the same, because its
 	// OnFinalFailure callbacks have committed.

@@ -33,6 +33,7 @@ type Claim struct {
 	Key
 	Topic       string
 	Fingerprint []byte
+	OrderingKey string
 }
 
 // Record is a committed claim.

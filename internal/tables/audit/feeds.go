@@ -2,9 +2,7 @@ package audit
 
 import (
 	"context"
-	"crypto/sha256"
 	"database/sql"
-	"encoding/hex"
 	"encoding/json"
 	"slices"
 
@@ -12,23 +10,17 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// An [install.FeedRecord] is stored as a row of the audit log, which needs no migration and which a
-// service's role can already write. This is a storage format:
-//
-//	event_id       feedKeyPrefix, followed by the topic; searches skip IDs that start like this
-//	id             a hash of the kind and the subscriber ID, so that each record has only one row
-//	subscriber_id  feedAction, which no handler has, so that retention never deletes the row
-//	action         feedAction
-//	changed_by     the record, as JSON
+// An [install.FeedRecord] is stored as a [note], whose text is the record as JSON. Its subject is
+// feedKeyPrefix followed by the topic. This is a storage format.
 const (
-	feedKeyPrefix = "idempotency: readers of "
-	feedAction    = "idempotency: topic reader"
+	feedKeyPrefix = notePrefix + "readers of "
+	feedAction    = notePrefix + "topic reader"
 )
 
 // Feeds returns the records of the consumer groups and queues that read a topic.
 func (t *Table) Feeds(ctx context.Context, topic string) ([]install.FeedRecord, error) {
 	var records []install.FeedRecord
-	err := t.tables.Read(ctx, t.findFeeds, []any{feedKey(topic)}, tables.EachRow(func(row *sql.Rows) error {
+	err := t.tables.Read(ctx, t.findNotes, []any{feedKey(topic)}, tables.EachRow(func(row *sql.Rows) error {
 		var record install.FeedRecord
 		var encoded []byte
 		if err := row.Scan(&encoded, tables.Timestamp{To: &record.SavedAt}); err != nil {
@@ -57,15 +49,10 @@ func (t *Table) SaveFeed(ctx context.Context, topic string, record install.FeedR
 	if err != nil {
 		return err
 	}
-	hash := sha256.Sum256([]byte(record.Kind + "\x00" + record.SubscriberID))
-	rowID := hex.EncodeToString(hash[:16])
 
-	err = t.tables.Write(ctx, func(conn tables.Conn) error {
-		statement := t.insertChanges + tables.Numbered(t.changeValues)
-		_, err := conn.ExecContext(ctx, statement, feedKey(topic), rowID, feedAction, string(encoded), feedAction, "")
-		return err
-	})
-	return tables.WrapError("record a topic's reader", ignoreDenied(err))
+	identity := record.Kind + "\x00" + record.SubscriberID
+	err = t.saveNote(ctx, note{subject: feedKey(topic), kind: feedAction, identity: identity, text: string(encoded)})
+	return tables.WrapError("record a topic's reader", err)
 }
 
 func feedKey(topic string) string {

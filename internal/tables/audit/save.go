@@ -23,9 +23,8 @@ func (t *Table) Save(ctx context.Context, author *Author, subject Subject) error
 
 // SaveFinalFailure records the error that an event's OnFinalFailure callbacks have handled. The
 // middleware has already logged it, so an inaccessible table isn't an error.
-func (t *Table) SaveFinalFailure(ctx context.Context, subscriberID, eventID, errorText string) error {
+func (t *Table) SaveFinalFailure(ctx context.Context, subject Subject) error {
 	author := &Author{User: "OnFinalFailure", Action: FinalFailure}
-	subject := Subject{SubscriberID: subscriberID, EventID: eventID, Position: errorText}
 
 	if t.claimTime == "" {
 		return ignoreDenied(t.Save(ctx, author, subject))
@@ -111,6 +110,7 @@ func rowArgs(author *Author, subject Subject) []any {
 		sanitize(author.User),
 		author.Action,
 		sanitize(subject.Position),
+		tables.KeyArg(subject.OrderingKey),
 	}
 }
 

@@ -32,8 +32,8 @@ type Statements struct {
 	anyOldChange string
 	purgeChanges string
 
-	// findFeeds takes the event_id of a topic's feed records.
-	findFeeds string
+	// findNotes takes the subject of a [note].
+	findNotes string
 }
 
 // The dialects differ only in how they handle times, and in whether a purge is limited to a batch.
@@ -81,11 +81,11 @@ func buildStatements(fill tables.Filler) Statements {
 	)
 
 	return Statements{
-		insertChanges: fill(`insert into {schema}idempotency_change ({shardColumn}changed_at, event_id, id, subscriber_id, changed_by, action, position) values `),
+		insertChanges: fill(`insert into {schema}idempotency_change ({shardColumn}changed_at, event_id, id, subscriber_id, changed_by, action, position, ordering_key) values `),
 
 		// In sharded tables, all entries have the shard key '0'. The parameters have no numbers
 		// because this fragment is repeated for each row.
-		changeValues: fill("({ifSharded '0', }{now}, ?, ?, ?, ?, ?, ?)"),
+		changeValues: fill("({ifSharded '0', }{now}, ?, ?, ?, ?, ?, ?, ?)"),
 
 		// {ifSharded SQL} expands to the SQL only in sharded tables. Where two spaces follow the
 		// name, the second is part of that SQL.
@@ -109,7 +109,7 @@ func buildStatements(fill tables.Filler) Statements {
 
 		purgeChanges: fill("delete {batchStart}" + fromOldChanges + "{batchLimit}"),
 
-		findFeeds: fill(`select changed_by, {time} from {schema}idempotency_change
+		findNotes: fill(`select changed_by, {time} from {schema}idempotency_change
 				where {ifSharded shard_key = '0' and }event_id = $1 order by id limit 10000`),
 	}
 }
@@ -119,6 +119,6 @@ func mySQLStatements(fill tables.Filler) Statements {
 	s.claimTime = fill(`select concat(claimed_at) from {schema}idempotency_claim
 				where {onShard}subscriber_id = $1 and event_id = $2 limit 1`, "onShard")
 	s.insertNotBefore = s.insertChanges +
-		fill(`({ifSharded '0', }greatest({now}, {timeArg $7}), $1, $2, $3, $4, $5, $6)`)
+		fill(`({ifSharded '0', }greatest({now}, {timeArg $8}), $1, $2, $3, $4, $5, $6, $7)`)
 	return s
 }

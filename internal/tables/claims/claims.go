@@ -96,7 +96,8 @@ func (t *Table) IsGone(ctx context.Context, conn *sql.Conn) bool {
 
 // Args returns the arguments for [Statements.Claim].
 func Args(claim idempotency.Claim) []any {
-	return []any{claim.SubscriberID, claim.EventID, claim.Topic, tables.Nullable(claim.Fingerprint)}
+	fingerprint, orderingKey := tables.Nullable(claim.Fingerprint), tables.KeyArg(claim.OrderingKey)
+	return []any{claim.SubscriberID, claim.EventID, claim.Topic, fingerprint, orderingKey}
 }
 
 // ErrPurged means that an insert found an existing claim, but the claim was deleted before it could

@@ -55,8 +55,8 @@ func (mySQL) statements(fill tables.Filler) Statements {
 		// READ WRITE is needed because a handler may have left the session read-only.
 		Claim: fill(`start transaction read write;
 			savepoint idempotency_claim;
-			insert into {schema}idempotency_claim ({shardColumn}subscriber_id, event_id, topic, fingerprint, claimed_at)
-			values ({shardValue}$1, $2, $3, $4, `+mySQLClaimedAt+`)`,
+			insert into {schema}idempotency_claim ({shardColumn}subscriber_id, event_id, topic, fingerprint, ordering_key, claimed_at)
+			values ({shardValue}$1, $2, $3, $4, $5, `+mySQLClaimedAt+`)`,
 			"shardColumn", "shardValue", "sessionNeedsSetup"),
 
 		PrepareSession: "set session wait_timeout = " + mySQLWaitTimeout,
@@ -64,7 +64,7 @@ func (mySQL) statements(fill tables.Filler) Statements {
 		// The primary key already has the messages in order, and an ORDER BY would make the server
 		// copy them to a temporary table.
 		Record: fill(`{rollback};
-			select concat(c.claimed_at), c.topic, c.fingerprint, p.uuid, p.metadata, p.payload, 0
+			select concat(c.claimed_at), c.topic, c.fingerprint, c.ordering_key, p.uuid, p.metadata, p.payload, 0
 			from {schema}idempotency_claim c
 			left join {schema}idempotency_produced_message p force index (primary) on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 			{ifSharded and p.shard_key = c.shard_key }where {onShard c.}c.subscriber_id = $1 and c.event_id = $2 `+mySQLAllRows,
@@ -72,9 +72,9 @@ func (mySQL) statements(fill tables.Filler) Statements {
 		RecordEndsTx: true,
 
 		// $1 is a [tables.RowList] with a row for each claim.
-		ClaimOthers: fill(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values $1`),
+		ClaimOthers: fill(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, ordering_key, claimed_at) values $1`),
 
-		records: fill(`select c.event_id, concat(c.claimed_at), c.topic, c.fingerprint, (
+		records: fill(`select c.event_id, concat(c.claimed_at), c.topic, c.fingerprint, c.ordering_key, (
 				select 1 from {schema}idempotency_produced_message p force index (primary)
 				where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id limit 1
 			) is not null, 0
@@ -184,8 +184,8 @@ const (
 			) div 4 microsecond`
 )
 
-// decodeInsertID unpacks the ID that [mySQLClaimedAt] sets: the lowest bit says whether the session
-// needs setup, and the rest is the time.
+// decodeInsertID unpacks [mySQLInsertID]: the lowest bit says whether the session needs setup, the
+// next is unused, and the rest is the time.
 func decodeInsertID(id int64) mySQLClaimResult {
 	return mySQLClaimResult{
 		claimedAt:         time.UnixMicro(id / 4).UTC(),

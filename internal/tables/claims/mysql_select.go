@@ -31,7 +31,7 @@ func (t *Table) InsertAndSelect(
 	}
 
 	// Drivers don't report an insert ID along with rows, so the query has to select it.
-	script := d.atLevel(sql.LevelReadCommitted, t.Claim+";\n$5, last_insert_id() limit 1")
+	script := d.atLevel(sql.LevelReadCommitted, t.Claim+";\n$6, last_insert_id() limit 1")
 
 	var insertID int64
 	err := conn.Scan(ctx, script, append(Args(claim), query), dest, &insertID)

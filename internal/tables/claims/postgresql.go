@@ -3,6 +3,7 @@ package claims
 import (
 	"context"
 	"database/sql"
+	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
@@ -47,7 +48,7 @@ const (
 // settings that a handler can change. The queries use to_json and encode to get a fixed format.
 // OFFSET 0 keeps the planner from turning a subquery into a join, which could scan a whole table.
 func (postgreSQL) statements(fill tables.Filler) Statements {
-	record := fill(`select to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'),
+	record := fill(`select to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'), encode(c.ordering_key, 'base64'),
 			p.uuid, encode(p.metadata, 'base64'), encode(p.payload, 'base64'), ` + pgHasStandbys + `
 		from {schema}idempotency_claim c
 		left join {schema}idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
@@ -55,7 +56,7 @@ func (postgreSQL) statements(fill tables.Filler) Statements {
 
 	return Statements{
 		// The last column is true until PrepareSession has run, and again after a RESET ALL.
-		Claim: fill(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
+		Claim: fill(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, ordering_key) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do nothing
 			returning to_json(claimed_at)::text, coalesce(current_setting('idempotency.encoding', true), '') = ''`),
 
@@ -63,11 +64,12 @@ func (postgreSQL) statements(fill tables.Filler) Statements {
 		// every Claim would account for a tenth of the time that a duplicate takes.
 		PrepareSession: `select set_config('idempotency.encoding', current_setting('client_encoding'), false), ` + tables.KeepAlive,
 
-		ClaimOthers: fill(`insert into {schema}idempotency_claim (subscriber_id, topic, event_id, fingerprint)
-			select $1, $2, id, nullif(fingerprint, '') from unnest($3::text[], $4::bytea[]) other (id, fingerprint)
+		ClaimOthers: fill(`insert into {schema}idempotency_claim (subscriber_id, topic, event_id, fingerprint, ordering_key)
+			select $1, $2, id, nullif(fingerprint, ''), nullif(ordering_key, '')
+			from unnest($3::text[], $4::bytea[], $5::bytea[]) other (id, fingerprint, ordering_key)
 			on conflict (subscriber_id, event_id) do nothing`),
 
-		records: fill(`select c.event_id, to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'),
+		records: fill(`select c.event_id, to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'), encode(c.ordering_key, 'base64'),
 				` + pgHasMessages + `,
 				` + pgHasStandbys + `
 			from ` + pgKeyList + `, lateral (
@@ -176,7 +178,16 @@ func OthersArgs(others []idempotency.Claim) []any {
 		eventIDs[i] = claim.EventID
 		fingerprints[i] = claim.Fingerprint
 	}
-	return []any{others[0].SubscriberID, others[0].Topic, eventIDs, fingerprints}
+
+	// UNNEST pads a short array with NULLs, so a batch without ordering keys sends none.
+	var orderingKeys [][]byte
+	if slices.ContainsFunc(others, func(claim idempotency.Claim) bool { return claim.OrderingKey != "" }) {
+		orderingKeys = make([][]byte, len(others))
+		for i, claim := range others {
+			orderingKeys[i] = []byte(tables.StoredKey(claim.OrderingKey))
+		}
+	}
+	return []any{others[0].SubscriberID, others[0].Topic, eventIDs, fingerprints, orderingKeys}
 }
 
 // Check is the statement to run before committing on PostgreSQL. It takes [Claimed.Mark], and fails

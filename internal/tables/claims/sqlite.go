@@ -35,18 +35,19 @@ const (
 // and the final 0 in Record and records that there are no synchronous standbys to wait for.
 func (sqlite) statements(tables.Filler) Statements {
 	return Statements{
-		Claim: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
+		Claim: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, ordering_key) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do nothing returning claimed_at, false`,
 
-		ClaimOthers: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, $5)
+		ClaimOthers: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, ordering_key, claimed_at)
+			values ($1, $2, $3, $4, $5, $6)
 			on conflict (subscriber_id, event_id) do nothing`,
 
-		records: `select c.event_id, c.claimed_at, c.topic, cast(c.fingerprint as blob),
+		records: `select c.event_id, c.claimed_at, c.topic, cast(c.fingerprint as blob), cast(c.ordering_key as blob),
 				` + sqliteHasMessages + `, 0
 			from json_each($1) cross join main.idempotency_claim c
 			where c.subscriber_id = json_extract(value, '$[0]') and c.event_id = json_extract(value, '$[1]')`,
 
-		Record: `select c.claimed_at, c.topic, cast(c.fingerprint as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
+		Record: `select c.claimed_at, c.topic, cast(c.fingerprint as blob), cast(c.ordering_key as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
 			from main.idempotency_claim c
 			left join main.idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 			where c.subscriber_id = $1 and c.event_id = $2 order by p.position`,

@@ -16,8 +16,8 @@ type Statements struct {
 	ClaimOthers string
 
 	// records is the batch counterpart of Record, and reads the claims in a [tables.KeyList]. Each
-	// row has the event ID, time, topic and fingerprint, whether the event has stored messages, and
-	// whether the server has synchronous standbys.
+	// row has the event ID, time, topic, fingerprint and ordering key, whether the event has stored
+	// messages, and whether the server has synchronous standbys.
 	records string
 
 	// proof reads a claim's mark for [Claimed.Verify], and takes [Args]. It's empty except on

@@ -2,6 +2,7 @@ package failurelog
 
 import (
 	"context"
+	"database/sql"
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -27,7 +28,7 @@ func (t *Table) Dismiss(ctx context.Context, subscriberID string, eventIDs []str
 
 func (t *Table) dismissBatch(ctx context.Context, subscriberID string, eventIDs []string) ([]string, error) {
 	var (
-		found   []string
+		found   []audit.Subject
 		receipt audit.Receipt
 	)
 	err := t.tables.Write(ctx, func(conn tables.Conn) (err error) {
@@ -36,11 +37,7 @@ func (t *Table) dismissBatch(ctx context.Context, subscriberID string, eventIDs 
 			return err
 		}
 
-		subjects := make([]audit.Subject, len(found))
-		for i, eventID := range found {
-			subjects[i] = audit.Subject{SubscriberID: subscriberID, EventID: eventID}
-		}
-		receipt, err = t.audit.SaveIn(ctx, conn, audit.AuthorFromContext(ctx), subjects)
+		receipt, err = t.audit.SaveIn(ctx, conn, audit.AuthorFromContext(ctx), found)
 		return err
 	})
 	if err != nil {
@@ -48,27 +45,39 @@ func (t *Table) dismissBatch(ctx context.Context, subscriberID string, eventIDs 
 	}
 
 	receipt.ReportUnsaved()
-	return found, nil
+	return eventIDsOf(found), nil
 }
 
-// deleteListed deletes failures in conn's transaction, and returns the event IDs of those that
-// existed.
+// deleteListed deletes failures in conn's transaction, and returns those that existed.
 func (t *Table) deleteListed(
 	ctx context.Context, conn tables.Conn, subscriberID string, eventIDs []string,
-) ([]string, error) {
-	list := listArg(t.tables.Dialect, eventIDs)
-	if t.Statements.lockListed == "" {
-		return tables.QueryAll(ctx, conn, tables.ScanValue[string], t.Statements.deleteListed, subscriberID, list)
+) ([]audit.Subject, error) {
+	scan := func(row *sql.Rows, s *audit.Subject) error {
+		s.SubscriberID = subscriberID
+		return row.Scan(&s.EventID, tables.Text{To: &s.OrderingKey})
 	}
 
-	found, err := tables.QueryAll(ctx, conn, tables.ScanValue[string], t.Statements.lockListed, subscriberID, list)
+	list := listArg(t.tables.Dialect, eventIDs)
+	if t.Statements.lockListed == "" {
+		return tables.QueryAll(ctx, conn, scan, t.Statements.deleteListed, subscriberID, list)
+	}
+
+	found, err := tables.QueryAll(ctx, conn, scan, t.Statements.lockListed, subscriberID, list)
 	if err != nil || len(found) == 0 {
 		return nil, err
 	}
 
 	// Another of the events may have failed since, and mustn't be deleted without a record.
-	_, err = conn.ExecContext(ctx, t.Statements.deleteListed, subscriberID, listArg(t.tables.Dialect, found))
+	_, err = conn.ExecContext(ctx, t.Statements.deleteListed, subscriberID, listArg(t.tables.Dialect, eventIDsOf(found)))
 	return found, err
+}
+
+func eventIDsOf(subjects []audit.Subject) []string {
+	var eventIDs []string
+	for _, subject := range subjects {
+		eventIDs = append(eventIDs, subject.EventID)
+	}
+	return eventIDs
 }
 
 // listArg returns event IDs as a single argument: an array on PostgreSQL, a list in parentheses on

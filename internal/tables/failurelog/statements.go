@@ -10,7 +10,7 @@ import (
 // run every statement listed here.
 type Statements struct {
 	// saveFailure inserts a failure, or replaces the event's previous one and increments its count.
-	// It takes the subscriber ID, event ID, topic, outcome and error.
+	// It takes the subscriber ID, event ID, topic, outcome, error and ordering key.
 	saveFailure string
 
 	// failed lists the failures that aren't settled, newest first, with the time as text for
@@ -21,7 +21,7 @@ type Statements struct {
 	forgetFailure string
 
 	// deleteListed deletes a subscriber's failures whose event IDs are in a [listArg], and returns
-	// those IDs. MySQL can't return them, so only there, lockListed selects them first.
+	// those IDs with their ordering keys. MySQL can't, so only there, lockListed selects them first.
 	deleteListed string
 	lockListed   string
 
@@ -40,13 +40,15 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 	const deleteListed = `delete from {schema}idempotency_failure where subscriber_id = $1 and event_id = any($2::text::text[])`
 
 	return Statements{
-		saveFailure: fill(`insert into {schema}idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
+		saveFailure: fill(`insert into {schema}idempotency_failure as f (subscriber_id, event_id, topic, outcome, error, ordering_key)
+			values ($1, $2, $3, $4, $5, $6)
 			on conflict (subscriber_id, event_id) do update
-			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, failed_at = now(), times = f.times + 1`),
+			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, ordering_key = excluded.ordering_key,
+				failed_at = now(), times = f.times + 1`),
 
 		// Sorting first means that claims only have to be looked up for the newest failures. Each
 		// OFFSET 0 keeps the planner from merging its subquery into the outer query.
-		failed: fill(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, to_json(f.failed_at), f.times
+		failed: fill(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, encode(f.ordering_key, 'base64'), to_json(f.failed_at), f.times
 			from (select * from {schema}idempotency_failure where $1 in ('', event_id) order by failed_at desc offset 0) f
 			where f.outcome = 'conflict' or not exists (
 				` + selectClaim + ` offset 0
@@ -54,7 +56,7 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 
 		forgetFailure: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and event_id = $2`),
 
-		deleteListed:  fill(deleteListed + ` returning event_id`),
+		deleteListed:  fill(deleteListed + ` returning event_id, encode(ordering_key, 'base64')`),
 		deleteSettled: fill(deleteListed + ` and outcome <> 'conflict'`),
 
 		purgeFailures: fill(`delete from {schema}idempotency_failure where subscriber_id = $1 and failed_at < now() - make_interval(secs => $2)`),
@@ -67,11 +69,13 @@ func mySQLStatements(fill tables.Filler) Statements {
 	const deleteListed = `delete /*+ SET_VAR(sql_safe_updates = 0) */ from {schema}idempotency_failure where subscriber_id = $1 and event_id in $2`
 
 	return Statements{
-		saveFailure: fill(`insert into {schema}idempotency_failure ({shardColumn}subscriber_id, event_id, topic, outcome, error, failed_at) values ({shardValue}$1, $2, $3, $4, $5, utc_timestamp(6))
-			on duplicate key update topic = $3, outcome = $4, error = $5, failed_at = utc_timestamp(6), times = times + 1`,
+		saveFailure: fill(`insert into {schema}idempotency_failure ({shardColumn}subscriber_id, event_id, topic, outcome, error, ordering_key, failed_at)
+			values ({shardValue}$1, $2, $3, $4, $5, $6, utc_timestamp(6))
+			on duplicate key update topic = $3, outcome = $4, error = $5, ordering_key = $6, failed_at = utc_timestamp(6), times = times + 1`,
 			"shardColumn", "shardValue"),
 
-		failed: fill(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, concat(f.failed_at), f.times from {schema}idempotency_failure f
+		failed: fill(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, f.ordering_key, concat(f.failed_at), f.times
+			from {schema}idempotency_failure f
 			where $1 in ('', {ifSharded `+tables.PlainID+`, }f.event_id) and (f.outcome = 'conflict' or not exists (
 				`+selectClaim+`
 			)) order by f.failed_at desc limit $2`,
@@ -80,7 +84,7 @@ func mySQLStatements(fill tables.Filler) Statements {
 		forgetFailure: fill(`delete from {schema}idempotency_failure where {onShard}subscriber_id = $1 and event_id = $2`,
 			"onShard"),
 
-		lockListed: fill(`select event_id from {schema}idempotency_failure where subscriber_id = $1 and event_id in $2 limit 1000000 for update`),
+		lockListed: fill(`select event_id, ordering_key from {schema}idempotency_failure where subscriber_id = $1 and event_id in $2 limit 1000000 for update`),
 
 		deleteListed:  fill(deleteListed),
 		deleteSettled: fill(deleteListed + ` and outcome <> 'conflict'`),
@@ -94,18 +98,21 @@ func sqliteStatements(tables.Filler) Statements {
 			and event_id in (select json_extract(value, '$[0]') from json_each($2))`
 
 	return Statements{
-		saveFailure: `insert into main.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
+		saveFailure: `insert into main.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error, ordering_key)
+			values ($1, $2, $3, $4, $5, $6)
 			on conflict (subscriber_id, event_id) do update
-			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, failed_at = excluded.failed_at, times = f.times + 1`,
+			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, ordering_key = excluded.ordering_key,
+				failed_at = excluded.failed_at, times = f.times + 1`,
 
-		failed: `select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, f.failed_at, f.times from main.idempotency_failure f
+		failed: `select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, cast(f.ordering_key as blob), f.failed_at, f.times
+			from main.idempotency_failure f
 			where $1 in ('', f.event_id) and (f.outcome = 'conflict' or not exists (
 				select 1 from main.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 			)) order by f.failed_at desc limit $2`,
 
 		forgetFailure: `delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2`,
 
-		deleteListed:  deleteListed + ` returning event_id`,
+		deleteListed:  deleteListed + ` returning event_id, cast(ordering_key as blob)`,
 		deleteSettled: deleteListed + ` and outcome <> 'conflict'`,
 
 		purgeFailures: `delete from main.idempotency_failure where subscriber_id = $1 and failed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')`,

@@ -4,7 +4,8 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 
 // mySQLSelectCall has the [callColumns]. It converts begun_at to text for [tables.Timestamp]. The
 // last column reports whether the call is in progress.
-const mySQLSelectCall = `select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)`
+const mySQLSelectCall = `select name, call_key, request, answer, coalesce(subscriber_id, ''), coalesce(event_id, ''), ordering_key,
+			concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)`
 
 // mySQLIsExpired holds for a call that a purge with the cutoff $1 deletes. With "answer is not
 // null", the server could choose the index of open calls, and read every answered call in it.
@@ -20,15 +21,15 @@ func mySQLStatements(fill tables.Filler) Statements {
 			fill(`update {schema}idempotency_call set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
 				where name = $1 and call_key = $2 and answer is null and request = $3 and begun_at > utc_timestamp(6) - interval $6 second
 					and (held_until <= utc_timestamp(6) or holder in ($4, 'released'))`),
-			fill(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until)
-				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second)`),
+			fill(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until, subscriber_id, event_id, ordering_key)
+				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second, $7, $8, $9)`),
 		},
 
 		// MySQL has no RETURNING, so a second statement reads the answer. The semicolon must end
 		// its line, since that's where the query is split if the connection takes one statement at
 		// a time.
-		answerCall: fill(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until, answer)
-				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6), $5) on duplicate key update answer = coalesce(answer, $5);
+		answerCall: fill(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until, answer, subscriber_id, event_id, ordering_key)
+				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6), $5, $6, $7, $8) on duplicate key update answer = coalesce(answer, $5);
 			select answer from {schema}idempotency_call where name = $1 and call_key = $2`),
 
 		callNotExecuted: fill(`delete from {schema}idempotency_call where name = $1 and call_key = $2 and holder = $3 and attempts = 1 and answer is null`),

@@ -4,7 +4,8 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 
 // postgreSQLSelectCall has the [callColumns]. It converts begun_at to text for [tables.Timestamp].
 // The last column reports whether the call is in progress.
-const postgreSQLSelectCall = `select name, key, request, answer, to_json(begun_at), attempts, answer is null and held_until > now()`
+const postgreSQLSelectCall = `select name, key, request, answer, coalesce(subscriber_id, ''), coalesce(event_id, ''), encode(ordering_key, 'base64'),
+			to_json(begun_at), attempts, answer is null and held_until > now()`
 
 // postgreSQLIsOpen means "answer is null", for statements that find a call by its primary key. That
 // spelling would let the planner use the index of open calls, which its statistics usually show as
@@ -16,12 +17,14 @@ const postgreSQLIsExpired = `answer is not null and begun_at < $1 and held_until
 
 func postgreSQLStatements(fill tables.Filler) Statements {
 	return Statements{
-		beginCall: []string{fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until) values ($1, $2, $3, $4, now() + make_interval(secs => $5))
+		beginCall: []string{fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until, subscriber_id, event_id, ordering_key)
+			values ($1, $2, $3, $4, now() + make_interval(secs => $5), $7, $8, $9)
 			on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
 			where c.answer is null and c.request = excluded.request and c.begun_at > now() - make_interval(secs => $6)
 				and (c.held_until <= now() or c.holder in (excluded.holder, 'released'))`)},
 
-		answerCall: fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until, answer) values ($1, $2, $3, $4, now(), $5)
+		answerCall: fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until, answer, subscriber_id, event_id, ordering_key)
+			values ($1, $2, $3, $4, now(), $5, $6, $7, $8)
 			on conflict (name, key) do update set answer = coalesce(c.answer, excluded.answer) returning answer`),
 
 		callNotExecuted: fill(`delete from {schema}idempotency_call

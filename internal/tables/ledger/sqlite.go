@@ -9,21 +9,22 @@ const sqliteTimeFormat = "'%Y-%m-%dT%H:%M:%fZ'"
 const sqliteNow = "strftime(" + sqliteTimeFormat + ", 'now')"
 
 // sqliteSelectCall has the [callColumns]. The last column reports whether the call is in progress.
-const sqliteSelectCall = `select name, key, request, answer, begun_at, attempts, answer is null and held_until > ` + sqliteNow
+const sqliteSelectCall = `select name, key, request, answer, coalesce(subscriber_id, ''), coalesce(event_id, ''), cast(ordering_key as blob),
+			begun_at, attempts, answer is null and held_until > ` + sqliteNow
 
 // sqliteIsExpired holds for a call that a purge with the cutoff $1 deletes.
 const sqliteIsExpired = `answer is not null and begun_at < $1 and held_until < $1`
 
 func sqliteStatements(tables.Filler) Statements {
 	return Statements{
-		beginCall: []string{`insert into main.idempotency_call as c (name, key, request, holder, held_until)
-			values ($1, $2, $3, $4, ` + sqliteNowPlus("$5") + `)
+		beginCall: []string{`insert into main.idempotency_call as c (name, key, request, holder, held_until, subscriber_id, event_id, ordering_key)
+			values ($1, $2, $3, $4, ` + sqliteNowPlus("$5") + `, $7, $8, $9)
 			on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
 			where c.answer is null and c.request = excluded.request and c.begun_at > ` + sqliteNowPlus("-$6") + `
 				and (c.held_until <= ` + sqliteNow + ` or c.holder in (excluded.holder, 'released'))`},
 
-		answerCall: `insert into main.idempotency_call as c (name, key, request, holder, held_until, answer)
-			values ($1, $2, $3, $4, ` + sqliteNow + `, $5)
+		answerCall: `insert into main.idempotency_call as c (name, key, request, holder, held_until, answer, subscriber_id, event_id, ordering_key)
+			values ($1, $2, $3, $4, ` + sqliteNow + `, $5, $6, $7, $8)
 			on conflict (name, key) do update set answer = coalesce(c.answer, excluded.answer) returning answer`,
 
 		callNotExecuted: `delete from main.idempotency_call where name = $1 and key = $2 and holder = $3 and attempts = 1 and answer is null`,

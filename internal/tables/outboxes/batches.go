@@ -46,6 +46,19 @@ func (t *Tables) tableOf(box outbox) messageTable {
 	return table
 }
 
+// delayedTableOf takes an outbox that has a table of delayed messages.
+func (t *Tables) delayedTableOf(box outbox) messageTable {
+	return messageTable{outbox: *box.delayed, batchStatements: t.delayed, movesTo: &box}
+}
+
+// timeOf returns the destination for the table's time column.
+func (m messageTable) timeOf(msg *Message) tables.Timestamp {
+	if m.isDelayed() {
+		return tables.Timestamp{To: &msg.DueAt}
+	}
+	return tables.Timestamp{To: &msg.StoredAt}
+}
+
 func (m messageTable) isDelayed() bool {
 	return m.movesTo != nil
 }

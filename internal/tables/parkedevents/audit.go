@@ -74,8 +74,8 @@ func scanAuditSubject(rows *sql.Rows, s *audit.Subject) error {
 	err := rows.Scan(
 		&s.SubscriberID,
 		&s.EventID,
-		encodedText{to: &uuid},
-		encodedText{to: &topic},
+		tables.Text{To: &uuid},
+		tables.Text{To: &topic},
 		tables.Bytes{To: &notes},
 	)
 	if err != nil {
@@ -86,6 +86,8 @@ func scanAuditSubject(rows *sql.Rows, s *audit.Subject) error {
 	if s.EventID == "" {
 		s.EventID = uuid
 	}
-	s.Position = decodeNotes(notes).Position(topic)
+	decoded := decodeNotes(notes)
+	s.OrderingKey = string(decoded.OrderingKey)
+	s.Position = decoded.Position(topic)
 	return nil
 }

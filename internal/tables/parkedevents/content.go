@@ -58,11 +58,11 @@ func scanContent(rows *sql.Rows, id *int64, c *parked.Content) error {
 	)
 	err := rows.Scan(
 		id,
-		encodedText{to: &c.UUID},
+		tables.Text{To: &c.UUID},
 		tables.Bytes{To: &metadata},
 		tables.Bytes{To: &c.Payload},
 		&c.PayloadBytes,
-		encodedText{to: &topic},
+		tables.Text{To: &topic},
 		tables.Bytes{To: &encodedNotes},
 	)
 	if err != nil {

@@ -46,6 +46,9 @@ func (t *Table) discardInTx(ctx context.Context, conn tables.Conn, batch eventSe
 		return nil, err
 	}
 
+	if err := t.loadOrderingKeys(ctx, conn, before); err != nil {
+		return nil, err
+	}
 	toClaim, err := t.claimableRows(ctx, conn, before)
 	if err != nil {
 		return nil, err
@@ -154,8 +157,9 @@ func (t *Table) insertDiscardClaims(ctx context.Context, conn tables.Conn, rows 
 	)
 	for _, r := range rows {
 		topic := parked.DiscardedPrefix + r.claim.Topic
-		values = append(values, "(?, ?, ?, ?, {claimTime})")
-		args = append(args, r.claim.SubscriberID, r.claim.EventID, topic, tables.Nullable(r.claim.Fingerprint))
+		values = append(values, "(?, ?, ?, ?, ?, {claimTime})")
+		args = append(args, r.claim.SubscriberID, r.claim.EventID, topic,
+			tables.Nullable(r.claim.Fingerprint), tables.KeyArg(r.claim.OrderingKey))
 	}
 
 	statement := t.expand(insertClaims + strings.Join(values, ", ") + " {orNothing}")

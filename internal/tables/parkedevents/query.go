@@ -69,19 +69,6 @@ func truncate[T ~string | ~[]byte](data T, maxBytes int) T {
 	return data[:min(len(data), maxBytes)]
 }
 
-// encodedText is like [tables.Bytes], but scans into a string.
-type encodedText struct {
-	to *string
-}
-
-// Scan implements [sql.Scanner].
-func (e encodedText) Scan(value any) error {
-	var data []byte
-	err := tables.Bytes{To: &data}.Scan(value)
-	*e.to = string(data)
-	return err
-}
-
 // unixMicros scans a time that's stored as microseconds since the Unix epoch. NULL and 0 leave the
 // destination unchanged.
 type unixMicros struct {

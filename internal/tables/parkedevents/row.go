@@ -60,7 +60,7 @@ func scanRow(rows *sql.Rows, r *row) error {
 		&r.joinedRevision,
 		&r.claim.SubscriberID,
 		&r.claim.EventID,
-		encodedText{to: &r.claim.Topic},
+		tables.Text{To: &r.claim.Topic},
 		tables.Bytes{To: &r.claim.Fingerprint},
 		&r.hadNoID,
 	)

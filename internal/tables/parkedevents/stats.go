@@ -115,7 +115,7 @@ func scanGroup(rows *sql.Rows, g *parked.Group) error {
 		&g.Stuck,
 		&g.Behind,
 		unixMicros{to: &g.Oldest},
-		encodedText{to: &g.Error},
+		tables.Text{To: &g.Error},
 	)
 	if err != nil {
 		return err
@@ -151,7 +151,7 @@ func (t *Table) Errors(ctx context.Context, token string, limit int) (parked.Err
 	counts := make(map[string]int64)
 	countError := func(rows *sql.Rows) error {
 		var text string
-		err := rows.Scan(encodedText{to: &text})
+		err := rows.Scan(tables.Text{To: &text})
 		counts[text]++
 		return err
 	}

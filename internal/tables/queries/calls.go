@@ -15,7 +15,29 @@ const maxCountedCalls = 1000
 // fromReplays selects the audit entries of the commands that let old events run, if they were made
 // after $1.
 const fromReplays = `from {schema}idempotency_change where {ifSharded shard_key = '0' and }changed_at > $1
-	and (action in ('forget', 'forget-since') or action = 'resume' and position <> '')`
+	and (action in ('forget', 'forget-since') or action = '` + audit.Resume + `' and position <> '')`
+
+// withoutEvent is the SET clause of [Statements.detachCalls].
+const withoutEvent = `set subscriber_id = null, event_id = null, ordering_key = null`
+
+// purgeCallEvents makes a subscriber's old calls forget which events made them, since a call's record
+// outlives the retention period. A call without a response keeps its event, which may be waiting for it.
+func (q *Queries) purgeCallEvents(ctx context.Context, subscriberID string, olderThan time.Duration) error {
+	err := q.tables.Purges.Repeat(ctx, func(ctx context.Context) (bool, error) {
+		var changed int64
+		err := q.tables.Write(ctx, func(conn tables.Conn) (err error) {
+			changed, err = tables.Affected(conn.ExecContext(ctx, q.detachCalls, subscriberID, olderThan.Seconds()))
+			return err
+		})
+		return changed < batchSize, err
+	})
+
+	// A role that can't update calls can't have made any.
+	if audit.IsDenied(err) {
+		return nil
+	}
+	return tables.WrapError("purge the events of calls", err)
+}
 
 // CountCalls returns the number of call records. From 1,000 up on a shard, it's an estimate. If a
 // shard is down, it returns the other shards' total along with the error.

@@ -100,6 +100,9 @@ func mySQLStatements(fill tables.Filler) Statements {
 
 		countUpTo: fill(`select count(*) from (select 1 ` + fromBatch + ` limit $4) few`),
 
+		detachCalls: fill(`update {schema}idempotency_call force index (idempotency_call_age) ` + withoutEvent + `
+			where subscriber_id = $1 and begun_at < utc_timestamp(6) - interval $2 second and answer is not null order by begun_at limit {batchSize}`),
+
 		countCalls: fill(`select count(*) from (select 1 from {schema}idempotency_call limit {maxCountedCalls}) few`),
 
 		callEstimate: fill(`select 1 from {schema}idempotency_call`),

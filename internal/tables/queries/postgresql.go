@@ -123,6 +123,11 @@ func postgreSQLStatements(fill tables.Filler) Statements {
 
 		countUpTo: fill(`select count(*) from (select 1 ` + fromBatch + ` order by claimed_at limit $4) few`),
 
+		detachCalls: fill(`update {schema}idempotency_call ` + withoutEvent + ` where ctid = any(array(
+				select ctid from {schema}idempotency_call where subscriber_id = $1 and begun_at < now() - make_interval(secs => $2) and answer is not null
+				order by begun_at limit {batchSize} for update skip locked
+			))`),
+
 		countCalls: fill(`select count(*) from (select 1 from {schema}idempotency_call limit {maxCountedCalls}) few`),
 
 		callEstimate: fill(`select reltuples::bigint from pg_class where oid = to_regclass('{schema}idempotency_call')`),

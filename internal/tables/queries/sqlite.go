@@ -98,6 +98,11 @@ func sqliteStatements(fill tables.Filler) Statements {
 
 		countUpTo: `select count(*) from (select 1 ` + fromBatch + ` limit $4) few`,
 
+		detachCalls: fill(`update main.idempotency_call ` + withoutEvent + ` where rowid in (
+				select rowid from main.idempotency_call where subscriber_id = $1 and begun_at < ` + sqliteCutoff + ` and answer is not null
+				order by begun_at limit {batchSize}
+			)`),
+
 		countCalls: fill(`select count(*) from (select 1 from {schema}idempotency_call limit {maxCountedCalls}) few`),
 
 		// SQLite has no row count. This splits the range of row IDs into 1,000 parts, and checks

@@ -88,6 +88,10 @@ type Statements struct {
 	// a LIKE pattern for topics to exclude.
 	lastProcessed string
 
+	// detachCalls removes the event and ordering key from up to [batchSize] of a subscriber's answered
+	// calls. It takes the subscriber ID and a minimum age in seconds.
+	detachCalls string
+
 	// countCalls counts the calls, up to [maxCountedCalls].
 	countCalls string
 

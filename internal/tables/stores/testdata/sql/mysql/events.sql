@@ -3,8 +3,8 @@
 -- claims.Statements.Claim
 start transaction read write;
 	savepoint idempotency_claim;
-	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
-	values ($1, $2, $3, $4, cast(19700101 as datetime(6)) + interval last_insert_id(
+	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, ordering_key, claimed_at)
+	values ($1, $2, $3, $4, $5, cast(19700101 as datetime(6)) + interval last_insert_id(
 	4 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
 	) div 4 microsecond);
 
@@ -12,10 +12,10 @@ start transaction read write;
 set session wait_timeout = 1800;
 
 -- claims.Statements.ClaimOthers
-insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values $1;
+insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, ordering_key, claimed_at) values $1;
 
 -- claims.Statements.records
-select c.event_id, concat(c.claimed_at), c.topic, c.fingerprint, (
+select c.event_id, concat(c.claimed_at), c.topic, c.fingerprint, c.ordering_key, (
 	select 1 from `shop`.idempotency_produced_message p force index (primary)
 	where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id limit 1
 	) is not null, 0
@@ -24,7 +24,7 @@ select c.event_id, concat(c.claimed_at), c.topic, c.fingerprint, (
 
 -- claims.Statements.Record
 rollback and no chain no release;
-	select concat(c.claimed_at), c.topic, c.fingerprint, p.uuid, p.metadata, p.payload, 0
+	select concat(c.claimed_at), c.topic, c.fingerprint, c.ordering_key, p.uuid, p.metadata, p.payload, 0
 	from `shop`.idempotency_claim c
 	left join `shop`.idempotency_produced_message p force index (primary) on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 	where c.subscriber_id = $1 and c.event_id = $2 limit 1000000;
@@ -42,10 +42,10 @@ delete `shop`.idempotency_produced_message
 	straight_join `shop`.idempotency_produced_message force index (primary) where subscriber_id = subscriber and event_id = event;
 
 -- audit.Statements.insertChanges
-insert into `shop`.idempotency_change (changed_at, event_id, id, subscriber_id, changed_by, action, position) values;
+insert into `shop`.idempotency_change (changed_at, event_id, id, subscriber_id, changed_by, action, position, ordering_key) values;
 
 -- audit.Statements.changeValues
-(utc_timestamp(6), ?, ?, ?, ?, ?, ?);
+(utc_timestamp(6), ?, ?, ?, ?, ?, ?, ?);
 
 -- audit.Statements.findChanges
 select subscriber_id, event_id, position, changed_by, action, concat(changed_at) from `shop`.idempotency_change
@@ -71,7 +71,7 @@ select concat(claimed_at) from `shop`.idempotency_claim
 	where subscriber_id = $1 and event_id = $2 limit 1;
 
 -- audit.Statements.insertNotBefore
-insert into `shop`.idempotency_change (changed_at, event_id, id, subscriber_id, changed_by, action, position) values (greatest(utc_timestamp(6), cast($7 as datetime(6))), $1, $2, $3, $4, $5, $6);
+insert into `shop`.idempotency_change (changed_at, event_id, id, subscriber_id, changed_by, action, position, ordering_key) values (greatest(utc_timestamp(6), cast($8 as datetime(6))), $1, $2, $3, $4, $5, $6, $7);
 
 -- audit.Statements.anyOldChange
 select count(*) from (select id from `shop`.idempotency_change where subscriber_id = $1 and changed_at < utc_timestamp(6) - interval $2 second order by changed_at limit 1) oldest limit 1;
@@ -79,7 +79,7 @@ select count(*) from (select id from `shop`.idempotency_change where subscriber_
 -- audit.Statements.purgeChanges
 delete from `shop`.idempotency_change where subscriber_id = $1 and changed_at < utc_timestamp(6) - interval $2 second limit 5000;
 
--- audit.Statements.findFeeds
+-- audit.Statements.findNotes
 select changed_by, concat(changed_at) from `shop`.idempotency_change
 	where event_id = $1 order by id limit 10000;
 
@@ -89,12 +89,12 @@ update `shop`.idempotency_call set holder = $4, held_until = utc_timestamp(6) + 
 	and (held_until <= utc_timestamp(6) or holder in ($4, 'released'));
 
 -- ledger.Statements.beginCall
-insert into `shop`.idempotency_call (name, call_key, request, holder, begun_at, held_until)
-	values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second);
+insert into `shop`.idempotency_call (name, call_key, request, holder, begun_at, held_until, subscriber_id, event_id, ordering_key)
+	values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second, $7, $8, $9);
 
 -- ledger.Statements.answerCall
-insert into `shop`.idempotency_call (name, call_key, request, holder, begun_at, held_until, answer)
-	values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6), $5) on duplicate key update answer = coalesce(answer, $5);
+insert into `shop`.idempotency_call (name, call_key, request, holder, begun_at, held_until, answer, subscriber_id, event_id, ordering_key)
+	values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6), $5, $6, $7, $8) on duplicate key update answer = coalesce(answer, $5);
 	select answer from `shop`.idempotency_call where name = $1 and call_key = $2;
 
 -- ledger.Statements.callNotExecuted
@@ -104,7 +104,8 @@ delete from `shop`.idempotency_call where name = $1 and call_key = $2 and holder
 update `shop`.idempotency_call set holder = 'released' where name = $1 and call_key = $2 and holder = $3;
 
 -- ledger.Statements.readCall
-select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
+select name, call_key, request, answer, coalesce(subscriber_id, ''), coalesce(event_id, ''), ordering_key,
+	concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
 	from `shop`.idempotency_call where name = $1 and call_key = $2;
 
 -- ledger.Statements.exampleAnswer
@@ -117,7 +118,8 @@ select answer from (
 	) near order by begun_at desc limit 1;
 
 -- ledger.Statements.openCalls
-select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
+select name, call_key, request, answer, coalesce(subscriber_id, ''), coalesce(event_id, ''), ordering_key,
+	concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
 	from `shop`.idempotency_call
 	where answer is null and $1 in ('', name) and begun_at <= utc_timestamp(6) - interval $2 second order by begun_at limit $3;
 
@@ -140,11 +142,13 @@ delete from `shop`.idempotency_call
 select concat(utc_timestamp(6));
 
 -- failurelog.Statements.saveFailure
-insert into `shop`.idempotency_failure (subscriber_id, event_id, topic, outcome, error, failed_at) values ($1, $2, $3, $4, $5, utc_timestamp(6))
-	on duplicate key update topic = $3, outcome = $4, error = $5, failed_at = utc_timestamp(6), times = times + 1;
+insert into `shop`.idempotency_failure (subscriber_id, event_id, topic, outcome, error, ordering_key, failed_at)
+	values ($1, $2, $3, $4, $5, $6, utc_timestamp(6))
+	on duplicate key update topic = $3, outcome = $4, error = $5, ordering_key = $6, failed_at = utc_timestamp(6), times = times + 1;
 
 -- failurelog.Statements.failed
-select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, concat(f.failed_at), f.times from `shop`.idempotency_failure f
+select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, f.ordering_key, concat(f.failed_at), f.times
+	from `shop`.idempotency_failure f
 	where $1 in ('', f.event_id) and (f.outcome = 'conflict' or not exists (
 	select 1 from `shop`.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 	)) order by f.failed_at desc limit $2;
@@ -156,7 +160,7 @@ delete from `shop`.idempotency_failure where subscriber_id = $1 and event_id = $
 delete /*+ SET_VAR(sql_safe_updates = 0) */ from `shop`.idempotency_failure where subscriber_id = $1 and event_id in $2;
 
 -- failurelog.Statements.lockListed
-select event_id from `shop`.idempotency_failure where subscriber_id = $1 and event_id in $2 limit 1000000 for update;
+select event_id, ordering_key from `shop`.idempotency_failure where subscriber_id = $1 and event_id in $2 limit 1000000 for update;
 
 -- failurelog.Statements.deleteSettled
 delete /*+ SET_VAR(sql_safe_updates = 0) */ from `shop`.idempotency_failure where subscriber_id = $1 and event_id in $2 and outcome <> 'conflict';
@@ -268,6 +272,10 @@ select count(*) from (select 1 from `shop`.idempotency_claim c force index (idem
 select concat(claimed_at) from `shop`.idempotency_claim force index (idempotency_claim_age)
 	where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1;
 
+-- queries.Statements.detachCalls
+update `shop`.idempotency_call force index (idempotency_call_age) set subscriber_id = null, event_id = null, ordering_key = null
+	where subscriber_id = $1 and begun_at < utc_timestamp(6) - interval $2 second and answer is not null order by begun_at limit 1000;
+
 -- queries.Statements.countCalls
 select count(*) from (select 1 from `shop`.idempotency_call limit 1000) few;
 
@@ -304,8 +312,8 @@ do 0;
 set transaction isolation level serializable;
 start transaction read write;
 	savepoint idempotency_claim;
-	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
-	values (_binary'shipping', _binary'1@7', _binary'', null, cast(19700101 as datetime(6)) + interval last_insert_id(
+	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, ordering_key, claimed_at)
+	values (_binary'shipping', _binary'1@7', _binary'', null, null, cast(19700101 as datetime(6)) + interval last_insert_id(
 	4 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
 	) div 4 microsecond);
 

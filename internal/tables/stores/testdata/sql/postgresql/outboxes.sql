@@ -74,5 +74,9 @@ delete from shop.idempotency_outbox where "offset" = any (array(select unnest($1
 	and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (array(select unnest($2::text::bigint[])));
 
 -- SelectTopic
+select changed_by, to_json(changed_at) from shop.idempotency_change
+	where event_id = $1 order by id limit 10000;
+
+-- SelectTopic
 select "offset", to_json(created_at at time zone current_setting('TimeZone')), payload, hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0)
 	from shop.idempotency_outbox where "offset" > $1 and "offset" <= $2 order by 1;

@@ -1,21 +1,22 @@
 -- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
 
 -- claims.Statements.Claim
-insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
+insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, ordering_key) values ($1, $2, $3, $4, $5)
 	on conflict (subscriber_id, event_id) do nothing returning claimed_at, false;
 
 -- claims.Statements.ClaimOthers
-insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, $5)
+insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, ordering_key, claimed_at)
+	values ($1, $2, $3, $4, $5, $6)
 	on conflict (subscriber_id, event_id) do nothing;
 
 -- claims.Statements.records
-select c.event_id, c.claimed_at, c.topic, cast(c.fingerprint as blob),
+select c.event_id, c.claimed_at, c.topic, cast(c.fingerprint as blob), cast(c.ordering_key as blob),
 	exists (select 1 from main.idempotency_produced_message p where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id), 0
 	from json_each($1) cross join main.idempotency_claim c
 	where c.subscriber_id = json_extract(value, '$[0]') and c.event_id = json_extract(value, '$[1]');
 
 -- claims.Statements.Record
-select c.claimed_at, c.topic, cast(c.fingerprint as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
+select c.claimed_at, c.topic, cast(c.fingerprint as blob), cast(c.ordering_key as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
 	from main.idempotency_claim c
 	left join main.idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 	where c.subscriber_id = $1 and c.event_id = $2 order by p.position;
@@ -31,10 +32,10 @@ delete from main.idempotency_produced_message where (subscriber_id, event_id) in
 	select json_extract(value, '$[0]'), json_extract(value, '$[1]') from json_each($1));
 
 -- audit.Statements.insertChanges
-insert into main.idempotency_change (changed_at, event_id, id, subscriber_id, changed_by, action, position) values;
+insert into main.idempotency_change (changed_at, event_id, id, subscriber_id, changed_by, action, position, ordering_key) values;
 
 -- audit.Statements.changeValues
-(strftime('%Y-%m-%dT%H:%M:%fZ', 'now'), ?, ?, ?, ?, ?, ?);
+(strftime('%Y-%m-%dT%H:%M:%fZ', 'now'), ?, ?, ?, ?, ?, ?, ?);
 
 -- audit.Statements.findChanges
 select subscriber_id, event_id, position, changed_by, action, changed_at from main.idempotency_change
@@ -61,20 +62,20 @@ select count(*) from (select id from main.idempotency_change where subscriber_id
 -- audit.Statements.purgeChanges
 delete from main.idempotency_change where (event_id, id) in (select event_id, id from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') limit 5000);
 
--- audit.Statements.findFeeds
+-- audit.Statements.findNotes
 select changed_by, changed_at from main.idempotency_change
 	where event_id = $1 order by id limit 10000;
 
 -- ledger.Statements.beginCall
-insert into main.idempotency_call as c (name, key, request, holder, held_until)
-	values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', $5 || ' seconds'))
+insert into main.idempotency_call as c (name, key, request, holder, held_until, subscriber_id, event_id, ordering_key)
+	values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', $5 || ' seconds'), $7, $8, $9)
 	on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
 	where c.answer is null and c.request = excluded.request and c.begun_at > strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$6 || ' seconds')
 	and (c.held_until <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now') or c.holder in (excluded.holder, 'released'));
 
 -- ledger.Statements.answerCall
-insert into main.idempotency_call as c (name, key, request, holder, held_until, answer)
-	values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now'), $5)
+insert into main.idempotency_call as c (name, key, request, holder, held_until, answer, subscriber_id, event_id, ordering_key)
+	values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now'), $5, $6, $7, $8)
 	on conflict (name, key) do update set answer = coalesce(c.answer, excluded.answer) returning answer;
 
 -- ledger.Statements.callNotExecuted
@@ -84,7 +85,8 @@ delete from main.idempotency_call where name = $1 and key = $2 and holder = $3 a
 update main.idempotency_call set holder = 'released' where name = $1 and key = $2 and holder = $3;
 
 -- ledger.Statements.readCall
-select name, key, request, answer, begun_at, attempts, answer is null and held_until > strftime('%Y-%m-%dT%H:%M:%fZ', 'now')
+select name, key, request, answer, coalesce(subscriber_id, ''), coalesce(event_id, ''), cast(ordering_key as blob),
+	begun_at, attempts, answer is null and held_until > strftime('%Y-%m-%dT%H:%M:%fZ', 'now')
 	from main.idempotency_call where name = $1 and key = $2;
 
 -- ledger.Statements.exampleAnswer
@@ -95,7 +97,8 @@ select answer from (
 	) order by begun_at desc limit 1;
 
 -- ledger.Statements.openCalls
-select name, key, request, answer, begun_at, attempts, answer is null and held_until > strftime('%Y-%m-%dT%H:%M:%fZ', 'now')
+select name, key, request, answer, coalesce(subscriber_id, ''), coalesce(event_id, ''), cast(ordering_key as blob),
+	begun_at, attempts, answer is null and held_until > strftime('%Y-%m-%dT%H:%M:%fZ', 'now')
 	from main.idempotency_call
 	where answer is null and $1 in ('', name) and begun_at <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by begun_at limit $3;
 
@@ -118,12 +121,15 @@ delete from main.idempotency_call
 select strftime('%Y-%m-%dT%H:%M:%fZ', 'now');
 
 -- failurelog.Statements.saveFailure
-insert into main.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
+insert into main.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error, ordering_key)
+	values ($1, $2, $3, $4, $5, $6)
 	on conflict (subscriber_id, event_id) do update
-	set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, failed_at = excluded.failed_at, times = f.times + 1;
+	set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, ordering_key = excluded.ordering_key,
+	failed_at = excluded.failed_at, times = f.times + 1;
 
 -- failurelog.Statements.failed
-select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, f.failed_at, f.times from main.idempotency_failure f
+select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, cast(f.ordering_key as blob), f.failed_at, f.times
+	from main.idempotency_failure f
 	where $1 in ('', f.event_id) and (f.outcome = 'conflict' or not exists (
 	select 1 from main.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 	)) order by f.failed_at desc limit $2;
@@ -133,7 +139,7 @@ delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2;
 
 -- failurelog.Statements.deleteListed
 delete from main.idempotency_failure where subscriber_id = $1
-	and event_id in (select json_extract(value, '$[0]') from json_each($2)) returning event_id;
+	and event_id in (select json_extract(value, '$[0]') from json_each($2)) returning event_id, cast(ordering_key as blob);
 
 -- failurelog.Statements.deleteSettled
 delete from main.idempotency_failure where subscriber_id = $1
@@ -222,6 +228,12 @@ select count(*) from (select 1 from main.idempotency_claim where subscriber_id =
 
 -- queries.Statements.lastProcessed
 select claimed_at from main.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1;
+
+-- queries.Statements.detachCalls
+update main.idempotency_call set subscriber_id = null, event_id = null, ordering_key = null where rowid in (
+	select rowid from main.idempotency_call where subscriber_id = $1 and begun_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') and answer is not null
+	order by begun_at limit 1000
+	);
 
 -- queries.Statements.countCalls
 select count(*) from (select 1 from main.idempotency_call limit 1000) few;

@@ -29,4 +29,8 @@ delete from main.idempotency_outbox where id in (7) and (id, coalesce(cast(round
 commit;
 
 -- SelectTopic
+select changed_by, changed_at from main.idempotency_change
+	where event_id = $1 order by id limit 10000;
+
+-- SelectTopic
 select id, created_at, envelope, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0) from main.idempotency_outbox where id > $1 and id <= $2 order by id;

@@ -95,6 +95,30 @@ create index if not exists main.idempotency_change_age on idempotency_change (su
 insert or ignore into main.idempotency_schema values (6);
 
 -- Migrate
+-- Ordering keys are null for events that have none.
+alter table main.idempotency_claim add column ordering_key blob;
+alter table main.idempotency_failure add column ordering_key blob;
+alter table main.idempotency_change add column ordering_key blob;
+
+-- These describe the event that made the call, until its retention period ends.
+alter table main.idempotency_call add column subscriber_id text collate binary;
+alter table main.idempotency_call add column event_id text collate binary;
+alter table main.idempotency_call add column ordering_key blob;
+
+insert or ignore into main.idempotency_schema values (7);
+
+-- Migrate
+-- For the history of an ordering key. Failures need no index, since there are at most 1,000 for each subscriber.
+create index if not exists main.idempotency_claim_history on idempotency_claim (ordering_key, claimed_at) where ordering_key is not null;
+create index if not exists main.idempotency_change_history on idempotency_change (ordering_key, changed_at) where ordering_key is not null;
+create index if not exists main.idempotency_call_history on idempotency_call (ordering_key, begun_at) where ordering_key is not null;
+
+-- For Purge.
+create index if not exists main.idempotency_call_age on idempotency_call (subscriber_id, begun_at) where subscriber_id is not null;
+
+insert or ignore into main.idempotency_schema values (8);
+
+-- Migrate
 commit;
 
 -- Migrate
@@ -107,13 +131,13 @@ select max(version) from main.idempotency_parked_version;
 select file from pragma_database_list where name = 'main';
 
 -- Open
-explain select c.claimed_at, c.topic, cast(c.fingerprint as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
+explain select c.claimed_at, c.topic, cast(c.fingerprint as blob), cast(c.ordering_key as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
 	from main.idempotency_claim c
 	left join main.idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 	where c.subscriber_id = $1 and c.event_id = $2 order by p.position;
 
 -- Open
-explain insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
+explain insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, ordering_key) values ($1, $2, $3, $4, $5)
 	on conflict (subscriber_id, event_id) do nothing returning claimed_at, false;
 
 -- Open

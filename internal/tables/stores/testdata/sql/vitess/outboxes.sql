@@ -45,6 +45,10 @@ set autocommit = 1, transaction_mode = 'MULTI', workload = 'OLTP';
 set session transaction isolation level Repeatable Read;
 
 -- SelectTopic
+select changed_by, concat(changed_at) from `shop`.idempotency_change
+	where event_id = _binary'idempotency: ordering key' order by id limit 10000;
+
+-- SelectTopic
 /*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, length(envelope) from `shop`.idempotency_outbox where id > 0 order by id limit 1000;
 
 -- SelectTopic
