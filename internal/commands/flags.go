@@ -33,6 +33,9 @@ type Flags struct {
 	Since     time.Time
 	SinceText string
 
+	// Before is zero without --before.
+	Before time.Time
+
 	// OlderThan is zero without --older-than.
 	OlderThan time.Duration
 
@@ -63,11 +66,18 @@ func newFlagSet(f *Flags) *flag.FlagSet {
 	set.BoolVar(&f.Yes, "yes", false, "\tdon't ask for confirmation")
 	set.BoolVar(&f.Exact, "exact", false, "\tsave FILE byte for byte, and don't check it or the new topic for slips")
 	set.BoolVar(&f.NoPayloads, "no-payloads", false,
-		"\thide payloads, metadata, call requests and responses, and errors' details")
+		"\thide payloads, metadata, ordering keys, call requests and responses, and errors' details")
 	set.BoolVar(&f.Delays, "delays", false, "\twith --outbox, include the table for each outbox's delayed messages")
 	set.BoolVar(&f.ServiceStopped, "service-stopped", false,
 		"\tno instance is running, so the database needn't enforce the pause")
 	set.StringVar(&f.SinceText, "since", "", " TIME\tstart at this past time, which needs a time zone, as in "+exampleTime)
+	set.Func("before", " TIME\tshow the steps of an ordering key before this time, as in "+exampleTime,
+		func(text string) (err error) {
+			if f.Before, err = time.Parse(time.RFC3339Nano, text); err != nil {
+				return errors.New("use a time such as " + exampleTime)
+			}
+			return nil
+		})
 	set.Func("older-than", " AGE\ta number of days, such as 400d, and at least 7d", setOnce(&f.olderThanText))
 	set.Func("topic", " TOPIC\tthe exact name of the topic", setOnce(&f.Topic))
 	set.Func("to", " TOPIC\tsend to this topic instead", setOnce(&f.NewTopic))

@@ -113,15 +113,17 @@ delayed messages are left out without a warning.`,
 			example: "status",
 		},
 		{
-			usage: "event ID", flags: "--json --no-payloads", Run: Operator.Event,
+			usage: "event ID", flags: "--json --no-payloads --before", Run: Operator.Event,
 			summary: "show which handlers processed an event, and any manual changes to it",
 			details: `Show which handlers have processed an event, along with any errors and manual changes. Given a
-call's name and operation key, show the call's request and response. Any other text is searched for
-in event IDs, operation keys and errors. With --json, only exact matches are printed.
+call's name and operation key, show the call's request and response. Given an ordering key, show its
+history, with !! before each step that needs attention and .. before each that's waiting. Any other
+text is searched for in event IDs, operation keys and errors. With --json, only exact matches are
+printed.
 
-The search is case-sensitive, and covers subscriber IDs, set-aside messages and the audit log too,
-but not the ordering keys of processed events. A CloudEvent's ID is its source and id, separated by
-a space.
+The search is case-sensitive, and covers subscriber IDs, set-aside messages and the audit log too.
+A CloudEvent's ID is its source and id, separated by a space. For a byte of an ordering key that you
+can't type, write its hex value, as in \xff.
 
 With --json, the output is a list. Each entry has any manual changes under Changes, and its Kind
 says where the other fields are:
@@ -131,19 +133,29 @@ says where the other fields are:
   failed      under Failed
   parked      under Parked
   call        under Call
+  history     under History
 
 A final failure is a failed entry with IsFinalFailure set. It has its claim's fields at the top
 level too, so always check Kind. An event that's left only in the audit log, as it is after forget,
-has no entry, so leave out --json to see its changes.`,
+has no entry, so leave out --json to see its changes.
+
+Each of a history's Steps has a Progress, which is finished, waiting or stuck, and a Kind, which is
+processed, discarded, skipped, failed, parked, awaited, call, unpublished, outbox, delayed, set-aside
+or change. Gaps says what couldn't be searched. If Earlier is set, pass it to --before for more.`,
 			example: "event order-placed/O-104",
 		},
 		{
-			usage: "event NAME/KEY", flags: "--json --no-payloads", Run: Operator.Event,
+			usage: "event NAME/KEY", flags: "--json --no-payloads --before", Run: Operator.Event,
 			summary: "show a call's request and response",
 			example: "event payment.capture/O-104",
 		},
 		{
-			usage: "event TEXT", flags: "--json --no-payloads", Run: Operator.Event,
+			usage: "event ORDERING-KEY", flags: "--json --no-payloads --before", Run: Operator.Event,
+			summary: "show what happened to an order, or whatever WithOrderingKey names",
+			example: "event O-104",
+		},
+		{
+			usage: "event TEXT", flags: "--json --no-payloads --before", Run: Operator.Event,
 			summary: "search event IDs, operation keys and errors for TEXT",
 		},
 		{

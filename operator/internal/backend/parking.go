@@ -31,6 +31,8 @@ type internalQueries interface {
 	Names(ctx context.Context) ([]parked.Name, error)
 	Errors(ctx context.Context, token string, limit int) (parked.Errors, error)
 	SearchIDs(ctx context.Context, text string, limit int) ([]parked.Summary, error)
+	ListQueues(ctx context.Context, key string, limit int) ([]parked.Summary, error)
+	ListOutsideQueues(ctx context.Context, key string, limit int) ([]parked.Summary, error)
 	GroupOf(ctx context.Context, id, revision int64) (string, error)
 	Progress(ctx context.Context, name string, since int64) (parked.Progress, error)
 }

@@ -122,6 +122,7 @@ type pauseQueries interface {
 type auditQueries interface {
 	Find(ctx context.Context, id string, limit int) ([]audit.Change, error)
 	List(ctx context.Context, subscriberID string, since time.Time, limit int) ([]audit.Change, error)
+	KeyNames(ctx context.Context) ([]audit.KeyName, error)
 	FindFinalFailures(ctx context.Context, eventIDs []string) ([]audit.Change, error)
 	ListFinalFailures(ctx context.Context, subscriberID string, since time.Time, limit int) ([]audit.Change, error)
 }
@@ -132,6 +133,7 @@ type outboxQueries interface {
 	Failure(ctx context.Context, name string) (*outboxes.Failure, *outboxes.Message, error)
 	ErrorOf(ctx context.Context, name string, msg outboxes.Message) string
 	ListAside(ctx context.Context, name string) ([]outboxes.Message, error)
+	ScanForKey(ctx context.Context, orderingKey string, limit int) ([]outboxes.KeyScan, error)
 	IsMoving(ctx context.Context, name string, cutoff time.Time) (bool, error)
 	HasDelayedTable(ctx context.Context, name string) (bool, error)
 }

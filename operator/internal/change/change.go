@@ -301,6 +301,9 @@ type Target struct {
 
 	// outboxDB is the database that holds OutboxMessage.
 	outboxDB stores.Database
+
+	// skippedKey is the ordering key of the event to skip, if it's known.
+	skippedKey string
 }
 
 // Version identifies the target's current state, like an ETag. For a set of events, it's a token

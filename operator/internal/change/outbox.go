@@ -95,7 +95,8 @@ func applyDiscardOutbox(ctx context.Context, _ Store, c *Change) (bool, error) {
 
 func outboxSubject(m *report.OutboxMessage) audit.Subject {
 	return audit.Subject{
-		EventID:  m.ID(),
-		Position: fmt.Sprintf("%s, number %d, for topic %s", m.Outbox, m.Number, m.Topic),
+		EventID:     m.ID(),
+		OrderingKey: m.OrderingKey,
+		Position:    fmt.Sprintf("%s, number %d, for topic %s", m.Outbox, m.Number, m.Topic),
 	}
 }

@@ -80,6 +80,7 @@ type entryJSON struct {
 	Parked    *report.ParkedEvent   `json:"Parked,omitempty"`
 	Call      *report.Call          `json:"Call,omitempty"`
 	Outbox    *report.OutboxMessage `json:"Outbox,omitempty"`
+	History   *report.History       `json:"History,omitempty"`
 	Changes   []audit.Change        `json:"Changes,omitempty"`
 
 	IsFinalFailure bool `json:"IsFinalFailure,omitempty"`
@@ -117,6 +118,9 @@ func newEntriesJSON(result *report.Result) []entryJSON {
 	}
 	if result.OutboxMessage != nil {
 		entries = append(entries, entryJSON{Kind: "outbox", Outbox: result.OutboxMessage, Changes: changes[noHandler]})
+	}
+	if result.History != nil {
+		entries = append(entries, entryJSON{Kind: "history", History: result.History})
 	}
 	return emptyIfNil(entries)
 }

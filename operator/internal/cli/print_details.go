@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/cmdline"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/operator/internal/change"
@@ -47,7 +48,15 @@ func (p printer) printLookupSubject(result *report.Result) {
 	if len(result.Unfinished) > 0 {
 		fmt.Fprintf(p.out, "%s\n  %s\n", report.UnfinishedText, display.Line(strings.Join(result.Unfinished, ", ")))
 	}
+	for _, key := range result.OrderingKeys {
+		if key != result.Text {
+			fmt.Fprintln(p.out, "For the history of its ordering key, run:", cmdline.Format("event", key))
+		}
+	}
 	if text := result.NotFound(); text != "" {
+		fmt.Fprintln(p.out, text)
+	}
+	if text := result.KeyCoverage(); text != "" {
 		fmt.Fprintln(p.out, text)
 	}
 }
@@ -182,6 +191,9 @@ func (p printer) printFailure(heading string, event report.Failure) {
 
 func (p printer) printCall(c report.Call) {
 	p.printField("started", display.ExactTime(c.BegunAt))
+	if c.Event.EventID != "" {
+		p.printEscapedField("made by", display.Line(c.Event.EventID)+" for "+display.Line(c.Event.SubscriberID))
+	}
 	p.printField("request", string(c.Request))
 	p.printField("response", string(c.Answer))
 

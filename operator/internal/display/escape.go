@@ -2,6 +2,7 @@ package display
 
 import (
 	"bytes"
+	"encoding/hex"
 	"fmt"
 	"regexp"
 	"strconv"
@@ -16,7 +17,10 @@ import (
 // from the text that follows.
 const maxShortEscape = 0xffff
 
-var unicodeEscapePattern = regexp.MustCompile(`\\u[0-9a-f]{4}|\\U[0-9a-f]{8}`)
+var (
+	unicodeEscapePattern = regexp.MustCompile(`\\u[0-9a-f]{4}|\\U[0-9a-f]{8}`)
+	byteEscapePattern    = regexp.MustCompile(`\\x[0-9a-f]{2}`)
+)
 
 // escape replaces invalid UTF-8, invisible characters and characters that reorder text with escape
 // sequences. A hostile producer could otherwise use them to disguise an event ID.
@@ -51,6 +55,16 @@ func Unescape(text string) string {
 			return sequence
 		}
 		return string(r)
+	})
+}
+
+// UnescapeBytes is like [Unescape], but also reverses the \xXX sequences of invalid UTF-8, which only an
+// ordering key can contain.
+func UnescapeBytes(text string) string {
+	return byteEscapePattern.ReplaceAllStringFunc(Unescape(text), func(sequence string) string {
+		// The pattern only matches valid digits.
+		decoded, _ := hex.DecodeString(sequence[len(`\x`):])
+		return string(decoded)
 	})
 }
 

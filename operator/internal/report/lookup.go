@@ -21,6 +21,9 @@ const NoPayload = 0
 type Finder struct {
 	*sectionReader
 
+	// Before selects a page of an ordering key's history. See [History.Earlier].
+	Before time.Time
+
 	// page is the requested page of the result's lists, counting from 1.
 	page int
 
@@ -37,9 +40,10 @@ func NewFinder(store backend.Reader, page, payloadBytes int) Finder {
 	}
 }
 
-// LookupExact finds only the event or call with exactly this ID. Unlike [Finder.Search], it doesn't
-// clean up the ID or add partial matches.
+// LookupExact finds only the event, call or ordering key that's exactly id. Unlike [Finder.Search], it
+// doesn't clean up the ID or add partial matches, except that an ordering key may have escaped bytes.
 func (f Finder) LookupExact(ctx context.Context, id string) *Result {
+	history, _ := f.readHistory(ctx, id, display.UnescapeBytes(id))
 	exact := f.readExact(ctx, id)
 
 	// A call's audit records are in the shard of its operation key.
@@ -51,6 +55,7 @@ func (f Finder) LookupExact(ctx context.Context, id string) *Result {
 
 	return &Result{
 		Text:       id,
+		History:    history,
 		exactMatch: exact,
 		Lists:      Lists{page: FirstPageNumber, Missing: f.missing},
 	}
@@ -221,8 +226,8 @@ func (f Finder) readPauses(ctx context.Context, subscriberIDs ...string) []Pause
 // shown if they're set. Every lookup sets Text and Lists, and the rest depends on the lookup:
 //
 //	Lookup               Text                      Other fields
-//	Search               the search text           exactMatch, Unfinished, Matches
-//	LookupExact          the event's or call's ID  exactMatch
+//	Search               the search text           History, exactMatch, Unfinished, Matches
+//	LookupExact          the event's or call's ID  History, exactMatch
 //	LookupParked         the event's ID or number  exactMatch
 //	LookupGroup          the handler's name or ID  ParkedGroup, FailedGroup
 //	LookupHandler        the subscriber ID         IsHandler
@@ -236,6 +241,7 @@ type Result struct {
 
 	// These describe the subject itself, which is shown in detail.
 	exactMatch
+	History       *History
 	ParkedGroup   *ParkedGroup
 	FailedGroup   FailureGroup
 	OutboxMessage *OutboxMessage
@@ -254,13 +260,16 @@ type Result struct {
 	otherOutboxes []Outbox
 
 	NotFoundText string
+
+	// noHistoryText says why Text has no History.
+	noHistoryText string
 }
 
 // NotFound explains an empty result. It returns "" if something was found, or if a failed query may
 // have missed something.
 func (r *Result) NotFound() string {
 	// A group needs no check of its own, since its members are in Lists and count as related.
-	hasSubject := r.exists() || r.OutboxMessage != nil
+	hasSubject := r.exists() || r.History != nil || r.OutboxMessage != nil
 	hasRelated := !r.Matches.isEmpty() || len(r.Lists.Outboxes) > 0 ||
 		r.Lists.maxLength() > 0 || len(r.Lists.FinalFailures) > 0
 
@@ -270,8 +279,17 @@ func (r *Result) NotFound() string {
 	return r.NotFoundText
 }
 
-// OutboxHint names the outboxes in which the event's messages could be held up, since a search
-// doesn't look inside them. It returns "" for an event that no handler has processed, which can't
+// KeyCoverage says how far ordering keys were searched, if the result has no subject that explains
+// the search text.
+func (r *Result) KeyCoverage() string {
+	if r.exists() {
+		return ""
+	}
+	return r.noHistoryText
+}
+
+// OutboxHint names the outboxes in which the event's messages could be held up, since only a search
+// for an ordering key looks inside them. It returns "" for an event that no handler has processed, which can't
 // have any messages. An unknown ID may be that of a waiting message itself.
 func (r *Result) OutboxHint() string {
 	hasClaims := len(r.Records) > 0 || (r.Matches != nil && len(r.Matches.Claims.Found) > 0)

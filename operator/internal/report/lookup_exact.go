@@ -30,6 +30,9 @@ type exactMatch struct {
 	Failed  []Failure
 	Calls   []Call
 	Changes []audit.Change
+
+	// OrderingKeys lead to the histories that the above are part of. It's empty if payloads are hidden.
+	OrderingKeys []string
 }
 
 func (m exactMatch) exists() bool {
@@ -65,7 +68,27 @@ func (f Finder) readExact(ctx context.Context, id string) exactMatch {
 	match.Calls = readSection(ctx, f.sectionReader, "the call", func(ctx context.Context) ([]Call, error) {
 		return findCalls(ctx, f.store, id)
 	})
+
+	if !f.store.HidesPayloads {
+		match.OrderingKeys = match.recordedKeys()
+	}
 	return match
+}
+
+func (m exactMatch) recordedKeys() []string {
+	var keys []string
+	for _, record := range m.Records {
+		keys = append(keys, record.OrderingKey)
+	}
+	for _, failure := range m.Failed {
+		keys = append(keys, failure.OrderingKey)
+	}
+	for _, call := range m.Calls {
+		keys = append(keys, call.OrderingKey)
+	}
+
+	slices.Sort(keys)
+	return Filter(slices.Compact(keys), func(key string) bool { return key != "" })
 }
 
 func (f Finder) readParkedMatch(ctx context.Context, query parking.Query) parkedMatch {

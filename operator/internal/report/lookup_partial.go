@@ -38,8 +38,8 @@ func (m *PartialMatches) isEmpty() bool {
 
 // Coverage tells the user how far back the scan got, and what it left out.
 func (m *PartialMatches) Coverage() string {
-	text := "The search covered " + scannedRange(m.Claims, "processed events") + ", " +
-		"and " + scannedRange(m.Calls, "calls") + "."
+	text := "The search for similar IDs covered " + scannedRange(m.Claims, "processed events") + ", " +
+		"and " + scannedRange(m.Calls, "calls") + ", but not their payloads, requests or responses."
 
 	if !m.Changes.IsComplete {
 		text += " In the audit log, it covered " + scannedRange(m.Changes, "records") + "."
@@ -70,7 +70,7 @@ func scannedRange[T search.Match](result search.Result[T], noun string) string {
 // readPartialMatches scans for IDs that contain text, leaving out what the search already shows.
 // elapsed is how long the search has taken so far.
 func (f Finder) readPartialMatches(
-	ctx context.Context, text string, exact exactMatch, shownCalls []Call, elapsed time.Duration,
+	ctx context.Context, text string, exact exactMatch, history *History, shownCalls []Call, elapsed time.Duration,
 ) *PartialMatches {
 	if !f.store.HasDatabases() || text == "" {
 		return nil
@@ -78,7 +78,7 @@ func (f Finder) readPartialMatches(
 
 	// Next to an exact match, the scan is only an extra. It gets little time, and neither an error
 	// nor an empty result is worth mentioning.
-	isExtra := exact.exists()
+	isExtra := exact.exists() || history != nil
 	timeout := fullScanTimeout(elapsed)
 	if isExtra {
 		timeout = quickScanTimeout
@@ -92,6 +92,7 @@ func (f Finder) readPartialMatches(
 	}
 
 	matches.exclude(exact.Records, shownCalls)
+	matches.excludeSteps(history)
 	matches.excludeChangesTo(text)
 	if isExtra && matches.isEmpty() {
 		return nil
@@ -157,6 +158,19 @@ func (m *PartialMatches) exclude(records []*idempotency.Record, calls []Call) {
 
 	m.Calls.Found = slices.DeleteFunc(m.Calls.Found, func(found search.Call) bool {
 		return slices.ContainsFunc(calls, func(c Call) bool { return c.CallID == found.CallID })
+	})
+}
+
+// excludeSteps removes what a history, which may be nil, already shows.
+func (m *PartialMatches) excludeSteps(history *History) {
+	m.Claims.Found = slices.DeleteFunc(m.Claims.Found, func(found search.Claim) bool {
+		return history.has(func(s Step) bool { return s.Progress == ProgressFinished && s.key() == found.Key })
+	})
+	m.Calls.Found = slices.DeleteFunc(m.Calls.Found, func(found search.Call) bool {
+		return history.has(func(s Step) bool { return s.Call == found.String() })
+	})
+	m.Changes.Found = slices.DeleteFunc(m.Changes.Found, func(found search.Change) bool {
+		return history.has(func(s Step) bool { return s.key() == found.Key })
 	})
 }
 

@@ -20,22 +20,28 @@ const (
 		"such as order-placed/O-104 (for a CloudEvent, the source and id separated by a space), " +
 		"or a call's name and operation key, such as payment.capture/O-104. " +
 		"An event won't show up if it's still being processed or its claim has expired. " +
-		"The search doesn't cover payloads, or messages that are waiting in an outbox."
+		"The search doesn't cover payloads, or the IDs of messages that are waiting in an outbox."
 
 	maybeDroppedText = " The event may also have failed and then been dropped when the list of failures filled up."
 )
 
-// Search is the lookup behind the search box and the event command. It finds three things:
+// Search is the lookup behind the search box and the event command. It finds four things:
 //
+//   - the history of the ordering key that's exactly the input;
 //   - the event or call whose ID is exactly the input;
 //   - current problems and final failures that mention the input in their ID, subscriber ID or error;
 //   - other claims, calls and audit records whose IDs contain the input, as far back as time allows.
 func (f Finder) Search(ctx context.Context, input string) *Result {
 	startedAt := time.Now()
-	problems := f.readProblems(ctx, f.page)
+	history, noHistoryText := f.readHistory(ctx, input, display.UnescapeBytes(strings.TrimSpace(input)))
 
 	text, exact := f.readExactOrCleaned(ctx, input)
 	exact.Changes = f.ReadChanges(ctx, text, backend.AllShards)
+	if history != nil && (!exact.exists() || !f.Before.IsZero()) {
+		return f.historyResult(ctx, history)
+	}
+
+	problems := f.readProblems(ctx, f.page)
 	exact.Calls = withWaitingEvents(exact.Calls, problems.failed)
 
 	related := newRelatedFilter(text, exact)
@@ -44,7 +50,7 @@ func (f Finder) Search(ctx context.Context, input string) *Result {
 	f.reportForbiddenParking()
 
 	unfinished := f.readUnfinished(ctx, text, exact, relatedParked)
-	matches := f.readPartialMatches(ctx, text, exact, relatedCalls, time.Since(startedAt))
+	matches := f.readPartialMatches(ctx, text, exact, history, relatedCalls, time.Since(startedAt))
 
 	var finalFailures []FinalFailure
 	if !exact.exists() || !matches.isEmpty() {
@@ -57,11 +63,13 @@ func (f Finder) Search(ctx context.Context, input string) *Result {
 	troubledOutboxes := Filter(problems.outboxes, Outbox.needsAttention)
 
 	result := &Result{
-		Text:         text,
-		exactMatch:   exact,
-		Unfinished:   unfinished,
-		Matches:      matches,
-		NotFoundText: noSearchResultText + maybeDelayedHint(problems.outboxes),
+		Text:          text,
+		History:       history,
+		noHistoryText: noHistoryText,
+		exactMatch:    exact,
+		Unfinished:    unfinished,
+		Matches:       matches,
+		NotFoundText:  noSearchResultText + maybeDelayedHint(problems.outboxes),
 		Lists: Lists{
 			Replays:        exact.replays,
 			Pauses:         exact.pauses,
@@ -88,6 +96,24 @@ func (f Finder) Search(ctx context.Context, input string) *Result {
 		result.Lists.Dropped = problems.dropped
 		result.NotFoundText += maybeDroppedText
 	}
+	return result
+}
+
+// historyResult leaves out the problems that merely mention an ordering key, which may be those of
+// order 47110 rather than 4711. Similar IDs stay, since they can lead to events without a recorded key.
+func (f Finder) historyResult(ctx context.Context, history *History) *Result {
+	result := &Result{Text: history.OrderingKey, History: history}
+
+	isWholeHistory := history.Before.IsZero() && history.Earlier.IsZero()
+	if isWholeHistory {
+		result.Matches = f.readPartialMatches(ctx, history.OrderingKey, exactMatch{}, history, nil, 0)
+		for _, failed := range f.takeFinalFailures(ctx, result.Matches) {
+			result.Lists.FinalFailures = append(result.Lists.FinalFailures, failed.Change)
+		}
+	}
+
+	result.Lists.page, result.Lists.Missing = FirstPageNumber, f.missing
+	result.dropListedChanges()
 	return result
 }
 

@@ -1,0 +1,182 @@
+package report
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+	"github.com/watermill-idempotency/idempotency/internal/tables/search"
+	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// maxOpenSteps is how many unfinished steps a history lists from each queue or table.
+const maxOpenSteps = 20
+
+// readParked finds nothing for a service that doesn't record ordering keys. Parking has keys of its own
+// there, and a timeline of only their parked events would pass for the whole history.
+func (r *historyReader) readParked(ctx context.Context) {
+	if len(r.names) == 0 {
+		return
+	}
+
+	queued := readParkingSection(ctx, r.sectionReader, "parked events",
+		func(ctx context.Context, table backend.ParkingTable) ([]parked.Summary, error) {
+			return table.ListQueues(ctx, r.OrderingKey, maxOpenSteps)
+		})
+	others := readParkingSection(ctx, r.sectionReader, "parked events",
+		func(ctx context.Context, table backend.ParkingTable) ([]parked.Summary, error) {
+			return table.ListOutsideQueues(ctx, r.OrderingKey, maxOpenSteps+1)
+		})
+	if backend.IsParkingForbidden(r.lastParkingErr) {
+		r.addGap("This database user can't read parked events, so they aren't shown.")
+	}
+
+	// The first event of a queue says how many are behind it.
+	for _, summary := range slices.Concat(queued, firstOpen(r, others, "parked events")) {
+		event := newParkedEvent(r.store.Privacy, parking.Event(summary))
+		if event.namedCall != "" {
+			event.Call = readSection(ctx, r.sectionReader, "the call", func(ctx context.Context) (string, error) {
+				id, _ := explainCall(ctx, r.store, event.namedCall, event.Error)
+				return id, nil
+			})
+		}
+		r.Steps = append(r.Steps, parkedStep(&event))
+	}
+}
+
+func (r *historyReader) readOpen(ctx context.Context) {
+	for _, open := range gatherHistory(ctx, r, func(ctx context.Context, s *search.Searcher) (search.Open, error) {
+		return s.Open(ctx, r.OrderingKey, maxOpenSteps+1)
+	}) {
+		for _, event := range firstOpen(r, open.Failures, "failed events") {
+			r.Steps = append(r.Steps, failureStep(NewFailure(event)))
+		}
+		for _, event := range firstOpen(r, open.Unpublished, "events with unpublished messages") {
+			r.Steps = append(r.Steps, unpublishedStep(event))
+		}
+		r.addCalls(firstOpen(r, open.Calls, "calls without a response"))
+	}
+}
+
+// readOutboxes isn't part of a section, because each scan has its own time limits.
+func (r *historyReader) readOutboxes(ctx context.Context) {
+	if len(r.names) == 0 {
+		r.addGap("Parked events and outbox messages weren't searched, because the name of the ordering key isn't recorded. " +
+			"Install the middleware on a router, and let the service and this user access idempotency_change.")
+		return
+	}
+
+	databases, err := listDatabases(ctx, r.store)
+	for _, db := range databases {
+		scans, scanErr := db.Outboxes.ScanForKey(ctx, r.OrderingKey, maxOpenSteps+1)
+		err = errors.Join(err, scanErr)
+
+		for _, scan := range scans {
+			err = errors.Join(err, r.addScan(ctx, db, scan))
+		}
+	}
+	if err != nil {
+		r.reportMissing("outboxes", err)
+	}
+}
+
+// addScan returns the scan's error unless it's only a missing privilege.
+func (r *historyReader) addScan(ctx context.Context, db backend.Database, scan outboxes.KeyScan) error {
+	name := ShardPrefix(db.Shard) + scan.Table
+
+	for _, msg := range firstOpen(r, scan.Messages, "messages in "+display.Line(name)) {
+		if msg.DueAt.IsZero() {
+			msg.Error = db.Outboxes.ErrorOf(ctx, scan.Table, msg)
+		}
+		r.Steps = append(r.Steps, messageStep(OutboxMessage{Outbox: name, Message: msg}))
+	}
+
+	switch {
+	case errors.Is(scan.Err, outboxes.ErrNoAccess):
+		r.addGap("This database user can't read " + display.Line(name) + ", so its messages aren't shown.")
+		return nil
+	case scan.Err == nil && !scan.IsComplete && len(scan.Messages) <= maxOpenSteps:
+		r.addGap("There was only time to search the first " + display.Plural(scan.Scanned, "message") +
+			" in " + display.Line(name) + ".")
+	}
+	return scan.Err
+}
+
+// firstOpen cuts a list that was read with one item to spare.
+func firstOpen[T any](r *historyReader, items []T, noun string) []T {
+	if len(items) <= maxOpenSteps {
+		return items
+	}
+
+	r.addGap("Only the first " + display.Count(maxOpenSteps) + " " + noun + " are shown.")
+	return items[:maxOpenSteps]
+}
+
+// readAwaited adds a step for each handler that reads the topic of a listed event, but has no trace of
+// the event. Without it, an order whose handler is paused, hung or far behind would look finished.
+func (r *historyReader) readAwaited(ctx context.Context) {
+	events := Filter(r.Steps, func(s Step) bool { return s.SubscriberID != "" && s.EventID != "" && s.Topic != "" })
+	if len(events) == 0 {
+		return
+	}
+
+	seen := make(map[idempotency.Key]bool)
+	for _, step := range r.Steps {
+		if step.Kind != StepChange && step.Kind != StepCall {
+			seen[step.key()] = true
+		}
+	}
+
+	awaited := make(map[string][]Step) // by subscriber ID
+	for _, byTopic := range gatherHistory(ctx, r, func(ctx context.Context, s *search.Searcher) (map[string][]string, error) {
+		return s.Topics(ctx)
+	}) {
+		for _, event := range events {
+			for _, subscriberID := range byTopic[event.Topic] {
+				if step := awaitedStep(subscriberID, event); !seen[step.key()] {
+					seen[step.key()] = true
+					awaited[subscriberID] = append(awaited[subscriberID], step)
+				}
+			}
+		}
+	}
+
+	for _, subscriberID := range slices.Sorted(maps.Keys(awaited)) {
+		r.addAwaited(ctx, subscriberID, awaited[subscriberID])
+	}
+}
+
+// addAwaited leaves out the events whose claims are on another page or have no ordering key, and those
+// that may be further back in the handler's queue of parked events.
+func (r *historyReader) addAwaited(ctx context.Context, subscriberID string, steps []Step) {
+	if r.has(func(s Step) bool { return s.SubscriberID == subscriberID && s.Behind >= maxOpenSteps }) {
+		return
+	}
+
+	var eventIDs []string
+	for _, step := range steps {
+		eventIDs = append(eventIDs, step.EventID)
+	}
+	claims := readSection(ctx, r.sectionReader, historySection, func(ctx context.Context) ([]*idempotency.Record, error) {
+		return backend.Gather(ctx, r.store, backend.AllShards, func(ctx context.Context, db backend.Database) ([]*idempotency.Record, error) {
+			return db.Queries.LookupAll(ctx, subscriberID, eventIDs)
+		})
+	})
+	steps = slices.DeleteFunc(steps, func(s Step) bool {
+		return slices.ContainsFunc(claims, func(claim *idempotency.Record) bool { return claim.EventID == s.EventID })
+	})
+
+	isPaused := len(steps) > 0 && len(r.readPauses(ctx, subscriberID)) > 0
+	for _, step := range steps {
+		if isPaused {
+			step = step.whilePaused()
+		}
+		r.Steps = append(r.Steps, step)
+	}
+}
