@@ -238,11 +238,11 @@ until you resume it.
 
 The command creates a trigger that refuses the handler's events, and succeeds only once none of them
 can still commit. While it waits for the events in progress, it can hold up other handlers for up to
-4 seconds at a time.
+16 seconds at a time.
 
-It fails if events are still running after 30 seconds, if the database user can't create triggers,
-or on Vitess. The pause then stays stored, but only instances that use WithPause obey it. It's safe
-to run the command again.
+It fails if events are still running after about a minute, if the database user can't create
+triggers, or on Vitess. The pause then stays stored, but only instances that use WithPause obey it.
+It's safe to run the command again.
 
 You can pause a handler before its first event, so an unknown subscriber ID gets only a warning, and
 the exit status is 0. If the ID was mistyped, the real handler keeps running. The warning has the
@@ -253,7 +253,8 @@ command that undoes the pause.`,
 			usage: "resume SUBSCRIBER", flags: "--yes", Run: Operator.Change,
 			summary: "resume a paused handler",
 			details: `Resume a paused handler. Running instances start it within a few seconds. Any database user that can
-delete claims can resume a handler, but it takes the table's owner to drop the idle trigger.
+delete claims can resume a handler, but it takes the table's owner to drop the idle trigger. Slow
+events, or a backup on MySQL, can make that hold up the handlers for up to 2 seconds at a time.
 
 A handler can't be resumed while its replay is unfinished.`,
 			example: "resume shipping.create-label",
@@ -468,7 +469,7 @@ processed. This can't be undone. To discard a parked event, use discard-parked i
 			details: `Replace a message's payload with the contents of FILE, change its metadata, or send it to another
 topic with --to. The message keeps its place, UUID and event ID. The status command shows the
 outbox's name and the refused message's number. FILE is read and checked as it is for the correct
-command, and can have up to 16 MiB.
+command, and can have up to 16 MiB. A topic can have up to 1,024 bytes.
 
 The old payload and metadata aren't kept, so to keep a copy, run outbox OUTBOX NUMBER --json first.
 
@@ -483,7 +484,11 @@ With --topic, correct all of a topic's waiting messages. A redirected message ke
 so if you key the outbox by topic, the new topic's own messages may go out before or between them.
 If you change metadata or a payload that an ordering key or a Kafka record key is read from, that
 key's messages may arrive in any order. To keep a topic's messages in order with each other, set
-them aside and correct them with resend instead.`,
+them aside and correct them with resend instead.
+
+A message of several hundred MiB can take a minute, and up to seven times its size in memory. On
+PostgreSQL, the outbox forwards nothing meanwhile, which you can also avoid with set-aside and
+resend. On SQLite, every repair blocks the service's writes until it commits.`,
 			example: "correct-outbox idempotency_outbox 4711 smaller.json",
 		},
 		{
