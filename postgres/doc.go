@@ -39,6 +39,9 @@
 //   - A temporary table's ON COMMIT action runs only when the event commits.
 //   - A read-only transaction doesn't reject a SELECT that has side effects.
 //
+// The store can't see that Watermill's Timeout has made a statement fail on pgx's Conn or large
+// objects, so return those errors, or the event commits without the statement.
+//
 // When a handler fails, the store releases any session-level advisory locks that it left behind.
 //
 // # Cost of savepoints

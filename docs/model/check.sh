@@ -1,7 +1,14 @@
 #!/usr/bin/env bash
 # Checks the models with spin: as they are, where nothing may be refuted, and
 # with one change after the other, which must all be refuted. It prints a table,
-# and fails if it is not so. README.md explains the columns.
+# and fails if it is not so. For each run, the table has the number of states
+# explored, the time taken and a verdict, which should be "holds" for a model as it is
+# and "refuted" for a change. A statement that no run reaches fails the check too.
+#
+# To step through a change's counterexample, run spin from this directory:
+#
+#   spin -DFAULTS=1 -DCHECK_THEN_INSERT -search -bfs protocol.pml
+#   spin -DFAULTS=1 -DCHECK_THEN_INSERT -t -p -g protocol.pml
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 

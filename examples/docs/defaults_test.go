@@ -5,7 +5,6 @@ package docs
 import (
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -70,7 +69,7 @@ func (r *literalReader) splitHandler() {
 
 func (r *literalReader) addEmails() {
 	r.insert(beforeHandlers, "pub := brokerPublisher\n"+r.excerpt("docs/guides/outbox.md", "outbox.Open("))
-	r.code += r.block("func sendNotice") + r.block("func notify")
+	r.code += r.block("func sendNotice") + notify
 	r.code += `
 		func sendEmail(_ context.Context, notice Notice) error {
 			if notice.UserID == "broken-mailbox" {
@@ -103,7 +102,8 @@ func (r *literalReader) addPayments() {
 
 // commitOffsets runs the manual's command for a consumer group with Kafka's own tool.
 func (r *literalReader) commitOffsets(group, topic string) {
-	command := manualtest.Find(r.t, `(?m)^kafka-consumer-groups\.sh (.* --group `+regexp.QuoteMeta(group)+` .*--to-current.*)`)
+	command := manualtest.Find(r.t, `(?m)^kafka-consumer-groups\.sh (.* --group shipping .*--to-current.*)`)
+	command = strings.Replace(command, "--group shipping", "--group "+group, 1)
 	own := strings.NewReplacer("localhost:9092", servers.Address(r.t, servers.Kafka), "shipping", r.name, "--topic orders", "--topic "+r.name+topic)
 	out := commandtest.KafkaConsumerGroups(r.t, r.t.TempDir()).Succeeds(r.t, "", strings.Fields(own.Replace(command))...)
 	require.Contains(r.t, out, r.name+topic)

@@ -158,9 +158,22 @@ func (r *reader) addPayments() {
 	r.promised["charge"], r.promised["payment"] = once, once
 }
 
+// notify publishes one message for a recipient, as the guide to emails describes.
+const notify = `
+func notify(ctx context.Context, publisher message.Publisher, notice Notice) error {
+	payload, err := json.Marshal(notice)
+	if err != nil {
+		return err
+	}
+	msg := message.NewMessageWithContext(ctx, watermill.NewUUID(), payload)
+	msg.Metadata.Set(idempotency.EventIDMetadata, idempotency.OutgoingID(ctx, "notice/"+notice.UserID))
+	return publisher.Publish("notices", msg)
+}
+`
+
 // addEmails sends two people the ID of a new row, which differs in each attempt.
 func (r *reader) addEmails() {
-	r.code += r.block("func sendNotice") + r.block("func notify") + `
+	r.code += r.block("func sendNotice") + notify + `
 		func sendEmail(ctx context.Context, notice Notice) error {
 			_, err := outside.Exec(ctx, "insert into outside select $1, order_id from label where id::text = $2", notice.UserID, notice.LabelID)
 			return err

@@ -44,15 +44,14 @@ const (
 //	Delayed messages   Ordering  PostgreSQL  MariaDB    SQLite
 //	None               Default   5 ms (23)   6 ms (44)  4 ms (19)
 //	A million waiting  Default   6 ms (56)   6 ms (23)  3 ms (26)
-//	A million waiting  WithKey   6 ms (27)   7 ms (26)  4 ms (25)
 //
 // With a million messages due, the table also shows how many of them went out per second:
 //
 //	Broker  Ordering  PostgreSQL              MariaDB                SQLite
 //	0 ms    Default   55 ms (136), 5,900/s    78 ms (210), 4,700/s   42 ms (117), 9,200/s
-//	0 ms    WithKey   54 ms (1,107), 4,200/s  75 ms (256), 3,800/s   57 ms (140), 8,300/s
 //	10 ms   Default   188 ms (429), 74/s      174 ms (429), 71/s     172 ms (419), 74/s
-//	10 ms   WithKey   68 ms (223), 3,700/s    113 ms (288), 3,200/s  67 ms (192), 5,000/s
+//
+// A message went out 0.5 to 1.5 seconds after its due time, or up to a second after it on SQLite.
 //
 // An idle outbox made five round trips per second without outbox.WithDelays, and six with the option
 // and a million messages waiting. That held for both orderings and all three databases, counting

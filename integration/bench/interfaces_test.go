@@ -42,10 +42,13 @@ const largeScale = 10
 //	dismiss-group              99 → 990 failed          12 → 160       10 → 42      1 → 5
 //	discard-outbox --topic     2,500 → 25,000 messages  1,200 → 2,800  325 → 2,683  12 → 13
 //	purge-calls                2,000 → 20,000 calls     20 → 76        48 → 174     0 → 1
+//	Reading through store.DB() 100,000 → 1M rows        60 → 510       -            6 → 57
+//	Reading from the pool      100,000 → 1M rows        43 → 470       -            2 → 4
+//	A metrics scrape           20,000 → 200,000 claims  38 → 35        49 → 49      1 → 1
+//	The web UI's overview      20,000 → 200,000 claims  61 → 79        111 → 101    2 → 5
 //
-// Starting 100 handlers took 576 statements, and starting 1,000 took 5,078. The startup checks take
-// about a millisecond of CPU time and up to 10 statements per handler. A metrics scrape took 49
-// statements with either 20,000 or 200,000 claims, and the web UI's overview took 111 and 101.
+// With sqlstore, reading the million rows took about twice as long as on the pool, and needed 220 to
+// 250 MB.
 //
 // To try other inputs, change the seed:
 //

@@ -37,11 +37,15 @@ import (
 // lease behind. That takes an extra transaction. The lease is free between batches, so several
 // instances send smaller batches sooner than a single one does.
 //
-// With three instances on MariaDB, the median latency was as follows, with the 99th percentile in
-// parentheses:
+// The manual has the median latency of one instance on PostgreSQL, whose 99th percentile was 4, 6, 27
+// and 28 ms at the four rates. These were the other medians, with the 99th percentile in parentheses:
 //
-//	Events per second  1         10        100        1,000
-//	Latency            2 ms (3)  2 ms (5)  6 ms (24)  10 ms (36)
+//	Events per second        1           10          100         1,000
+//	PostgreSQL, 3 instances  2 ms (7)    2 ms (5)    4 ms (18)   5 ms (16)
+//	MariaDB                  2 ms (4)    3 ms (6)    16 ms (29)  16 ms (32)
+//	MariaDB, 3 instances     2 ms (3)    2 ms (5)    6 ms (24)   10 ms (36)
+//	SQLite                   1 ms (2)    1 ms (2)    12 ms (29)  13 ms (26)
+//	Forwarder, 25 ms polls   13 ms (26)  14 ms (27)  12 ms (27)  10 ms (27)
 //
 // This was the CPU time per event, with the number of messages per batch in parentheses. Watermill's
 // Forwarder ran on PostgreSQL.
@@ -55,9 +59,7 @@ import (
 //	Forwarder, 1 s polls     4.4 ms (1)   2.0 ms (9)  2.0 ms (63)  0.8 ms (79)
 //	Forwarder, 25 ms polls   52.9 ms (1)  6.7 ms (1)  2.4 ms (3)   1.0 ms (9)
 //
-// The extra transaction accounts for up to a fifth of the CPU time at 100 events per second. With
-// outbox.WithKey, the median latency is within 3 ms of the default ordering's, and the CPU time is
-// within about 30%.
+// The extra transaction accounts for up to a fifth of the CPU time at 100 events per second.
 func BenchmarkOutboxLatency(b *testing.B) {
 	// A log line would break the line of results.
 	logtest.Default()

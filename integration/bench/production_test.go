@@ -50,9 +50,8 @@ func BenchmarkProduction(b *testing.B) {
 // What does an instance with the production setup cost while no events arrive? Metrics aren't
 // scraped. The connections are those that the pool holds at the end, including any from startup.
 //
-// With 1, 10 and 100 handlers, an instance made 7.4, 8.1 and 7.6 round trips per second on
-// PostgreSQL, and 7.4 each time on MariaDB. The outbox accounts for five of them. The number of
-// handlers barely matters, because handlers that use the same store share their polls.
+// The outbox accounts for most of the round trips. The number of handlers barely matters, because
+// handlers that use the same store share their polls.
 func BenchmarkProductionIdle(b *testing.B) {
 	onBackends(b, func(b *testing.B, open func(*testing.B) *backend) {
 		b.Helper()

@@ -91,6 +91,9 @@ func BenchmarkSizingCheckpoint(b *testing.B) {
 // How much of an event's CPU time goes into the SHA-256 of its payload? A CPU with SHA instructions
 // is several times faster at this.
 //
+// Without those instructions (sha_ni or sha2 in /proc/cpuinfo), hashing took about 8 µs per KiB.
+// That was 3% of the service's CPU time with 1 KiB payloads, and half with 100 KiB.
+//
 // Hashing doesn't affect round trips, storage or the database's CPU time.
 func BenchmarkSizingSHA256(b *testing.B) {
 	const hashes = 50_000

@@ -33,7 +33,7 @@ func TestScriptChangesOnlyItsField(t *testing.T) {
 		require.NoError(t, table.Park(t.Context(), e, parked.Failure{State: parked.Stuck, Error: "no zip"}, parked.Limits{}))
 	}
 
-	s := &shop{t: t, dir: t.TempDir(), command: commandtest.Build(t).With("DATABASE_URL=" + database.String())}
+	s := &shop{t: t, dir: copyScripts(t), command: commandtest.Build(t).With("DATABASE_URL=" + database.String())}
 	s.runBlock("is_malformed=")
 
 	for i, c := range cases {

@@ -11,13 +11,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// OutboxName is the name of the guide's second outbox.
+// OutboxName is the name of a second outbox, which gets the same statements as the default one.
 const OutboxName = "billing"
 
 // Statements returns the statements of the guide, for tables in a quoted schema.
 func Statements(tb testing.TB, schema string) string {
 	tb.Helper()
-	return strings.ReplaceAll(blocks(tb, "guides/citus.md"), "public.", schema+".")
+	text := strings.ReplaceAll(blocks(tb, "guides/citus.md"), "public.", schema+".")
+	onOutbox := strings.Join(regexp.MustCompile(`create trigger .*idempotency_outbox.*\n.*\n`).FindAllString(text, -1), "")
+	return text + strings.ReplaceAll(onOutbox, "idempotency_outbox", "idempotency_"+OutboxName+"_outbox")
 }
 
 // Role returns statements that create a role with the documented privileges. The schema must be in the search path.
