@@ -37,8 +37,9 @@ import (
 // lease behind. That takes an extra transaction. The lease is free between batches, so several
 // instances send smaller batches sooner than a single one does.
 //
-// The manual has the median latency of one instance on PostgreSQL, whose 99th percentile was 4, 6, 27
-// and 28 ms at the four rates. These were the other medians, with the 99th percentile in parentheses:
+// The manual has the median latency of one instance on PostgreSQL, whose 99th percentile was 4, 6,
+// 27 and 28 ms at the four rates. These were the other medians, with the 99th percentile in
+// parentheses:
 //
 //	Events per second        1           10          100         1,000
 //	PostgreSQL, 3 instances  2 ms (7)    2 ms (5)    4 ms (18)   5 ms (16)
