@@ -18,9 +18,9 @@ const postgreSQLIsExpired = `answer is not null and begun_at < $1 and held_until
 func postgreSQLStatements(fill tables.Filler) Statements {
 	return Statements{
 		beginCall: []string{fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until, subscriber_id, event_id, ordering_key)
-			values ($1, $2, $3, $4, now() + make_interval(secs => $5), $7, $8, $9)
+			values ($1, $2, $3, $4, now() + make_interval(secs => $5), $6, $7, $8)
 			on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
-			where c.answer is null and c.request = excluded.request and c.begun_at > now() - make_interval(secs => $6)
+			where c.answer is null and c.request = excluded.request and c.begun_at > now() - make_interval(secs => $9)
 				and (c.held_until <= now() or c.holder in (excluded.holder, 'released'))`)},
 
 		answerCall: fill(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until, answer, subscriber_id, event_id, ordering_key)

@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -19,6 +20,7 @@ const howToUpdate = "UPDATE_GOLDEN=1 go test -run TestGolden ./..."
 
 var (
 	quotedArgument = regexp.MustCompile(`\\\$\d+`)
+	parameter      = regexp.MustCompile(`\$(\d+)`)
 	indent         = regexp.MustCompile(`\n\t+`)
 	mark           = regexp.MustCompile(`\{[a-zA-Z][^{}]*\}`)
 	// Each message of the outbox has a random ID.
@@ -85,6 +87,9 @@ func (f *File) Check(t *testing.T, name string) {
 	for _, found := range mark.FindAllString(got, -1) {
 		require.Equal(t, "{shardKey}", found, "a statement has an unknown mark; only the shard key is filled in with the arguments")
 	}
+	if strings.Contains(name, "sqlite") {
+		requireAscendingParameters(t, got)
+	}
 	path := filepath.Join("testdata", "sql", name+".sql")
 	if os.Getenv("UPDATE_GOLDEN") != "" {
 		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o755))
@@ -96,5 +101,20 @@ func (f *File) Check(t *testing.T, name string) {
 	wanted, sent := strings.Split(string(want)+"\n\nEND", "\n\n"), strings.Split(got+"\n\nEND", "\n\n")
 	for i := range min(len(wanted), len(sent)) {
 		require.Equal(t, wanted[i], sent[i], "the SQL differs from %s; if you want that, run this and review the diff: %s", path, howToUpdate)
+	}
+}
+
+// requireAscendingParameters enforces a rule that only some SQLite drivers need: they bind arguments in
+// the order in which the parameters first appear.
+func requireAscendingParameters(t *testing.T, file string) {
+	t.Helper()
+	for statement := range strings.SplitSeq(file, "\n\n-- ") {
+		highest := 0
+		for _, match := range parameter.FindAllStringSubmatch(statement, -1) {
+			number, err := strconv.Atoi(match[1])
+			require.NoError(t, err)
+			require.LessOrEqual(t, number, highest+1, "a parameter appears too early in %s", statement)
+			highest = max(highest, number)
+		}
 	}
 }

@@ -68,9 +68,9 @@ select changed_by, changed_at from main.idempotency_change
 
 -- ledger.Statements.beginCall
 insert into main.idempotency_call as c (name, key, request, holder, held_until, subscriber_id, event_id, ordering_key)
-	values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', $5 || ' seconds'), $7, $8, $9)
+	values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', $5 || ' seconds'), $6, $7, $8)
 	on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
-	where c.answer is null and c.request = excluded.request and c.begun_at > strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$6 || ' seconds')
+	where c.answer is null and c.request = excluded.request and c.begun_at > strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$9 || ' seconds')
 	and (c.held_until <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now') or c.holder in (excluded.holder, 'released'));
 
 -- ledger.Statements.answerCall

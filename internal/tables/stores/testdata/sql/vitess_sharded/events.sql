@@ -88,12 +88,12 @@ select changed_by, concat(changed_at) from `shop`.idempotency_change
 
 -- ledger.Statements.beginCall
 update `shop`.idempotency_call set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
-	where name = $1 and call_key = $2 and answer is null and request = $3 and begun_at > utc_timestamp(6) - interval $6 second
+	where name = $1 and call_key = $2 and answer is null and request = $3 and begun_at > utc_timestamp(6) - interval $9 second
 	and (held_until <= utc_timestamp(6) or holder in ($4, 'released'));
 
 -- ledger.Statements.beginCall
 insert into `shop`.idempotency_call (name, call_key, request, holder, begun_at, held_until, subscriber_id, event_id, ordering_key)
-	values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second, $7, $8, $9);
+	values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second, $6, $7, $8);
 
 -- ledger.Statements.answerCall
 insert into `shop`.idempotency_call (name, call_key, request, holder, begun_at, held_until, answer, subscriber_id, event_id, ordering_key)
