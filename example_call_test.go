@@ -54,6 +54,43 @@ func ExampleCall_Once() {
 	// order-confirmed gets charge 1
 }
 
+// The first request fails and is retried. The second event reuses the stored response, so it adds no call.
+func ExampleWithCallObservers() {
+	isBusy := true
+	capture := idempotency.Call[string, string]{
+		Name: "payment.capture",
+		Do: func(context.Context, string, string) (charge string, err error) {
+			if isBusy {
+				isBusy = false
+				return "", idempotency.ErrNotExecuted
+			}
+			return "charge 1", nil
+		},
+	}
+
+	idem, err := idempotency.New(idempotencytest.NewMemStore(),
+		idempotency.WithSubscriberID("billing"),
+		idempotency.WithCallObservers(func(_ context.Context, r idempotency.CallResult) {
+			fmt.Println(r.ID.Name, "for", r.Event.EventID+":", r.Outcome) // r.Duration has the latency
+		}),
+	)
+	if err != nil {
+		log.Fatal(err)
+	}
+	pay := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+		_, err := capture.Once(msg.Context(), "P-1", "P-1")
+		return nil, err
+	})
+	for _, event := range []string{"order-placed", "order-confirmed"} {
+		if _, err := pay(message.NewMessage(event, nil)); err != nil {
+			log.Fatal(err)
+		}
+	}
+	// Output:
+	// payment.capture for order-placed: not_executed
+	// payment.capture for order-placed: succeeded
+}
+
 // A decorator inside the handler sees ErrCallPending on the first run. That isn't a failure, so the decorator passes it
 // on without reporting it.
 func ExampleCall_Once_loggingErrors() {

@@ -3,9 +3,12 @@ package idempotency
 import (
 	"fmt"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/calls"
 )
 
-// Outcomes are converted to and from event.Outcome by value, so keep both lists in the same order.
+// An Outcome is converted to and from event.Outcome by value, and a CallOutcome to and from
+// calls.Outcome, so keep the lists in the same order.
 
 // Outcome describes how an attempt to process a message ended.
 type Outcome uint8
@@ -106,8 +109,61 @@ type Result struct {
 
 	// ClaimDuration, HandlerDuration and CommitDuration measure the three phases of the attempt.
 	// ClaimDuration includes time spent waiting for a connection or for another delivery of the
-	// same event.
+	// same event. None of them includes external calls, which each have a [CallResult].
 	ClaimDuration   time.Duration
 	HandlerDuration time.Duration
 	CommitDuration  time.Duration
+}
+
+// CallOutcome describes how a run of [Call.Do] or [Call.Find] ended.
+type CallOutcome uint8
+
+// After CallFailed or CallTimedOut, the other service may have executed the call.
+const (
+	// CallSucceeded means that Do or Find returned a response, which may be a rejection such as a
+	// declined card.
+	CallSucceeded CallOutcome = iota + 1
+
+	// CallFailed means that Do or Find panicked, or returned an error that fits no other outcome.
+	CallFailed
+
+	// CallTimedOut means that Do or Find returned an error after [Call.Timeout] had expired, or the
+	// error of another timeout, such as that of your HTTP client.
+	CallTimedOut
+
+	// CallNotExecuted means that Do returned [ErrNotExecuted] or couldn't connect, so the call is safe
+	// to retry.
+	CallNotExecuted
+
+	// CallNotFound means that Find returned [ErrUncertain].
+	CallNotFound
+)
+
+// String returns the outcome's metric label: "succeeded", "failed", "timed_out", "not_executed" or
+// "not_found".
+func (o CallOutcome) String() string {
+	return calls.Outcome(o).String()
+}
+
+// CallResult describes one run of [Call.Do] or [Call.Find]. Use [WithCallObservers] to receive
+// results.
+type CallResult struct {
+	// ID has the call's name and operation key. Don't use the key as a metric label, since it's
+	// different for each call and may be personal data.
+	ID CallID
+
+	// Event identifies the event whose handler asked for the call.
+	Event Key
+
+	// IsLookup reports whether it was Find that ran, rather than Do.
+	IsLookup bool
+
+	Outcome CallOutcome
+
+	// Err is the error from Do or Find, and is nil if the outcome is [CallSucceeded].
+	Err error
+
+	// StartedAt and Duration measure Do or Find, without the database writes before and after it.
+	StartedAt time.Time
+	Duration  time.Duration
 }
