@@ -68,7 +68,8 @@ func TestPrometheus(t *testing.T) {
 		`time() - idempotency_oldest_claim_timestamp_seconds > 20 * 86400 - 60`,
 		`time() - idempotency_oldest_unpublished_timestamp_seconds > 3600`,
 		`idempotency_uncertain_calls == 1`,
-		`idempotency_call_records == 1`,
+		`idempotency_call_records == 2`,
+		`idempotency_call_seconds_count{call="postage", function="do", outcome="succeeded"} == 1`,
 		`idempotency_store_up == 1`,
 		`ALERTS{alertname="IdempotencyConflict", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyDeadLetter"}`,
@@ -149,7 +150,8 @@ func startService(t *testing.T, network *nettest.Network) *service {
 
 	logger := watermill.NopLogger{}
 	s.broker = gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, logger)
-	idem, err := idempotency.New(open(), idempotency.WithSubscriberPrefix(""), s.observer, idempotency.WithRetries(1), idempotency.WithLogger(logger))
+	idem, err := idempotency.New(open(), idempotency.WithSubscriberPrefix(""), s.observer, idempotency.WithCallObservers(m.ObserveCall),
+		idempotency.WithRetries(1), idempotency.WithLogger(logger))
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{}, logger)
 	require.NoError(t, err)
@@ -157,9 +159,13 @@ func startService(t *testing.T, network *nettest.Network) *service {
 	require.NoError(t, err)
 	router.AddMiddleware(poison)
 	idem.Install(router)
+	postage := idempotency.Call[string, bool]{Name: "postage", Do: func(context.Context, string, string) (bool, error) { return true, nil }}
 	router.AddHandler("shipping", "orders", s.broker, "labels", lostPublisher{}, func(msg *message.Message) ([]*message.Message, error) {
 		if msg.Metadata.Get(idempotency.EventIDMetadata) == "broken" {
 			return nil, errors.New("out of paper")
+		}
+		if _, err := postage.Once(msg.Context(), "O-1", "parcel"); err != nil {
+			return nil, err
 		}
 		return []*message.Message{message.NewMessage(watermill.NewUUID(), nil)}, nil
 	})

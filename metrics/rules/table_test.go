@@ -56,11 +56,12 @@ func describeMetrics(t *testing.T) (described []metric) {
 	return described
 }
 
-// gatherTypes returns the type of each metric that has a sample after one event. That includes every
-// counter and histogram. It takes a sample because a Desc has no type.
+// gatherTypes returns the type of each metric that has a sample after one event and one call. That
+// includes every counter and histogram. It takes a sample because a Desc has no type.
 func gatherTypes(t *testing.T, collector *metrics.Metrics) map[string]string {
 	t.Helper()
 	collector.Observe(t.Context(), idempotency.Result{Outcome: idempotency.Processed, BatchSize: 1})
+	collector.ObserveCall(t.Context(), idempotency.CallResult{Outcome: idempotency.CallSucceeded})
 
 	registry := prometheus.NewPedanticRegistry()
 	require.NoError(t, registry.Register(collector))
