@@ -146,10 +146,31 @@ func TestEventWithRetriesLeftNeedsSettlingOnlyIfItsCallIsUncertain(t *testing.T)
 
 		out := s.run(t, "parked", "parked")
 
-		require.Contains(t, out, "until its next retry")
+		require.Equal(t, !want, strings.Contains(out, "until its next retry"), out)
 		require.Equal(t, want, strings.Contains(out, settleAdvice), out)
 
 		s.run(t, "discard-parked", "billing", "parked")
 		s.run(t, "forget", "billing", "parked")
 	}
+}
+
+// A retry can't help these events, however many there are and however long they've been parked.
+func TestEventsThatWaitForACallAreNoBacklog(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	uncertain := s.deliver(t, "failed", "", charge(errors.New("connection reset")))
+	s.parkMany(t, 5, parked.Failure{State: parked.Retrying, Error: uncertain.Error(), Attempts: 1, Delay: time.Hour})
+	s.Exec(t, `update idempotency_call set held_until = now()`)
+
+	for range 2 {
+		out := s.run(t, "status")
+
+		require.Regexp(t, "(?s)^1 thing needs you.*5 events .* waiting for you to settle a call.*executed capture P-1 ANSWER", out)
+		require.NotRegexp(t, "roll it back|still being retried", out)
+		s.Exec(t, "update idempotency_parked set parked_at = parked_at - 31 * 60e6")
+	}
+
+	// The call was marked as not executed, and a retry is making it again.
+	s.Exec(t, `update idempotency_call set begun_at = now(), held_until = now() + interval '1 minute'`)
+	require.NotContains(t, s.run(t, "status"), "settle")
 }

@@ -64,6 +64,8 @@
 //   - Replays has the SubscriberID and StartedAt of each unfinished replay.
 //   - Parking has each handler's
 //     [github.com/watermill-idempotency/idempotency/parking.Stats], including IsFull.
+//   - ParkedGroups has the groups of parked events. A group's AwaitingCall counts the events that
+//     aren't stuck, but are waiting for you to settle one of the UncertainCalls.
 //   - Floods describes each flood of final failures, found by the same rule as the alert
 //     IdempotencyFinalFailures. An event counts until it has been finished again, for up to a day,
 //     as long as it's among the handler's latest 10,000 final failures. The count includes ordinary

@@ -96,7 +96,8 @@ These are the problems that need attention, by their Kind in the JSON output:
   parking-full          a message that couldn't be parked in the last minute
   failed                failed events that aren't parked, until they're processed or expire
   final-failures        a flood of events ended by OnFinalFailure, for up to a day
-  uncertain-call        calls that have had no response for 5 minutes
+  uncertain-call        calls that have had no response for 5 minutes, or that a parked event is
+                        waiting for you to settle
   unpublished           messages that a handler returned, still unpublished after 20 minutes
   outbox                an outbox that has been blocked for a minute, or whose oldest waiting or
                         delayed message is 5 minutes late

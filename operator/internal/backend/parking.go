@@ -3,7 +3,9 @@ package backend
 import (
 	"context"
 	"errors"
+	"time"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -13,6 +15,7 @@ import (
 type ParkingTable struct {
 	parkingQueries
 	internalQueries
+	callQueries
 	Privacy
 }
 
@@ -37,6 +40,11 @@ type internalQueries interface {
 	Progress(ctx context.Context, name string, since int64) (parked.Progress, error)
 }
 
+// callQueries show whether the call that a parked event has failed with is still uncertain.
+type callQueries interface {
+	OpenCalls(ctx context.Context, name string, olderThan time.Duration, limit int) ([]idempotency.CallRecord, error)
+}
+
 // Parking returns the store's parking table, or an error that wraps [errors.ErrUnsupported].
 func (r Reader) Parking() (ParkingTable, error) {
 	table, err := parking.TableOf(r.store)
@@ -46,7 +54,12 @@ func (r Reader) Parking() (ParkingTable, error) {
 
 	// TableOf has found the same store.
 	parkingStore, _ := stores.Find[parked.Store](r.store)
-	return ParkingTable{parkingQueries: table, internalQueries: parkingStore.ParkingTable(), Privacy: r.Privacy}, nil
+	return ParkingTable{
+		parkingQueries:  table,
+		internalQueries: parkingStore.ParkingTable(),
+		callQueries:     r,
+		Privacy:         r.Privacy,
+	}, nil
 }
 
 // QueryParking runs query on the store's parking table. Parking is optional, so it isn't an error

@@ -21,6 +21,7 @@ func (p printer) printLookupSubject(result *report.Result) {
 	for _, event := range result.Parked {
 		fmt.Fprintln(p.out, event.Advice())
 		p.printParkedEvent(&event)
+		p.printEscapedField("to settle", strings.Join(event.SettleCommands(), "\n"))
 	}
 	if result.ParkedGroup != nil {
 		p.printParkedGroup(result.ParkedGroup)
@@ -37,6 +38,7 @@ func (p printer) printLookupSubject(result *report.Result) {
 	for _, c := range result.Calls {
 		fmt.Fprintln(p.out, c.State())
 		p.printCall(c)
+		p.printEscapedField("to settle", strings.Join(c.SettleCommands(), "\n"))
 	}
 	if result.OutboxMessage != nil {
 		p.printOutboxMessage(result.OutboxMessage)

@@ -11,6 +11,7 @@ import (
 
 const (
 	// uncertainCallMinAge keeps recent calls off the list, since most of them resolve on their own.
+	// See [problemSet.addAwaitedCalls] for the exception.
 	uncertainCallMinAge = 5 * time.Minute
 
 	// unpublishedMinAge does the same for returned messages. After a crash, another instance

@@ -63,9 +63,11 @@ func ReadStatus(ctx context.Context, store backend.Reader, page int) *Status {
 
 	problems := r.readProblems(ctx, page)
 	diagnoseOutboxes(ctx, store.Privacy, problems.outboxes)
-	failed := problems.standaloneFailures()
 
 	summary := r.readParkingSummary(ctx, page)
+	problems.addAwaitedCalls(summary.groups)
+	failed := problems.standaloneFailures()
+
 	handlers := r.readHandlers(ctx)
 
 	s := &Status{

@@ -21,7 +21,8 @@ const (
 )
 
 // parkedBacklog counts one handler's parked events that need attention although they will be
-// retried. The events waiting behind them aren't included.
+// retried. The events waiting behind them aren't included, and neither are those waiting for an
+// uncertain call, which is a problem of its own.
 type parkedBacklog struct {
 	name   string
 	events int
@@ -67,7 +68,7 @@ func (p parkingSummary) findBacklogs(
 		for _, group := range groups {
 			switch {
 			case group.retryingFor() > longParked:
-				backlog.events += int(group.Events)
+				backlog.events += int(group.Events - group.AwaitingCall)
 			case isFailing:
 				backlog.events += group.countFailedRetryable()
 			}
@@ -124,5 +125,5 @@ func (g ParkedGroup) countFailedRetryable() int {
 	if g.Error == "" {
 		return 0
 	}
-	return int(g.Events - g.Stuck - g.Unavailable)
+	return int(g.countAwaitingRetry())
 }
