@@ -46,6 +46,7 @@ var aims = map[string]string{
 	"A goroutine's late write follows the outcome of its run":          "late-writes=on errors=on refused-commits=on backlog= long-run= long-outage=",
 	"No payment is made twice":                                         "call=repeat bad-provider=on backlog=",
 	"An effect has the receipt of its payment":                         "call=plain backlog=",
+	"The observer learns of each request to the provider once":         "call=plain|repeat|find bad-provider=on bad-database=on database-outages=on restarts=on backlog= long-run= long-outage=",
 	"A deployment leaves no uncertain call":                            "call=plain poison-queue=on parking= bad-provider= restarts=on rebalances=on delivery=serial two-handlers=on backlog= crashes= bad-database= lag=",
 	"Repeat and Find settle a call without a person":                   "call=repeat|repeat|find bad-provider=on backlog=",
 	"Each ack needs a commit, a duplicate, parking or a dead letter":   pausing + noFaults + "restarts=on delivery=keyed parking= poison-queue= outer-retry=on retries= short-hold= unavailable=on bad-events=on permanent-errors=on premature-events=on refused-commits=on two-handlers= backlog=",

@@ -17,7 +17,7 @@
 //   - features_test.go lists what a seed draws from.
 //   - run_test.go has the phases of a run, and history_test.go records what happens outside the database.
 //   - service_test.go, handler_test.go, careless_test.go, followers_test.go, messages_test.go, delays_test.go,
-//     final_test.go, late_test.go, unnamed_test.go and traffic_test.go are the service and its events.
+//     calls_test.go, final_test.go, late_test.go, unnamed_test.go and traffic_test.go are the service and its events.
 //   - faults_test.go, person_test.go, pause_test.go, key_test.go, purge_calls_test.go, retired_test.go, refusals_test.go,
 //     replay_test.go and batches_test.go disturb it.
 //   - broker_test.go, servers_test.go, database_test.go and sqlite_test.go are its surroundings.
