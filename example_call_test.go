@@ -54,7 +54,8 @@ func ExampleCall_Once() {
 	// order-confirmed gets charge 1
 }
 
-// The first request fails and is retried. The second event reuses the stored response, so it adds no call.
+// The first request fails and is retried. The second event reuses the stored response, so it adds
+// no call.
 func ExampleWithCallObservers() {
 	isBusy := true
 	capture := idempotency.Call[string, string]{

@@ -12,7 +12,8 @@ import (
 // request is the Do or Find function of the payment.
 type request = func(ctx context.Context, key, payment string) (receipt string, err error)
 
-// noteRequests adds each run of a function to the history, with the outcome that the observer should get.
+// noteRequests adds each run of a function to the history, with the outcome that the observer
+// should get.
 func (in *instance) noteRequests(function string, send request) request {
 	return func(ctx context.Context, key, payment string) (string, error) {
 		receipt, err := send(ctx, key, payment)
@@ -41,7 +42,8 @@ func (in *instance) observeCall(_ context.Context, result idempotency.CallResult
 	in.note(in.name, measured, result.ID.Key, fmt.Sprint(function, " ", result.Outcome))
 }
 
-// hasMeasuredEachRequest makes no exception for a crash, because the goroutines of a crashed instance run to their end.
+// hasMeasuredEachRequest makes no exception for a crash, because the goroutines of a crashed
+// instance run to their end.
 func (c *course) hasMeasuredEachRequest() bool {
 	describe := func(k kind) (lines []string) {
 		for _, e := range c.find(k, c.payment) {

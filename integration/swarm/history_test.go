@@ -73,7 +73,8 @@ const (
 	charged    kind = "charged"
 	unanswered kind = "call got no answer"
 	notFound   kind = "Find is asked before any charge"
-	// requested is a run of Do or Find, and measured is its report to the observer. Each has the function and its outcome as its detail.
+	// requested is a run of Do or Find, and measured is its report to the observer. Each has
+	// the function and its outcome as its detail.
 	requested kind = "provider has handled the request"
 	measured  kind = "observer learns of the request"
 	// asked is a run of the handler to which Once has given no answer. Its detail is the subject of the event.

@@ -21,7 +21,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-// startPayments runs the handler "pay", whose calls get no response. It retries a parked event only on request.
+// startPayments runs the handler "pay", whose calls get no response. It retries a parked event
+// only on request.
 func (s *service) startPayments() {
 	idem, err := idempotency.New(s.Store, idempotency.WithSubscriberPrefix(""), idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(s.t, err)
