@@ -42,7 +42,10 @@ func (c *course) mayHaveMissedItsCommit() bool {
 	hasGivenUp := slices.ContainsFunc(c.aboutAfter(c.subject, start), func(e entry) bool {
 		return e.detail == andParked || e.kind == answered && e.detail == "nack" && e.overlaps(start)
 	})
-	return hasGivenUp && c.wasOpenDuring(c.subject, slices.Concat(c.find(cut, c.subject), c.all(crashed))...)
+
+	// A replay replaces the claim by which the delivery would have recognized its commit.
+	isUnsettled := hasGivenUp || c.saw(startedAgain, c.subject)
+	return isUnsettled && c.wasOpenDuring(c.subject, slices.Concat(c.find(cut, c.subject), c.all(crashed))...)
 }
 
 // mayHaveLostItsAnswer reports whether the provider has not answered the event's call, or a fault has kept the result from being saved.

@@ -26,6 +26,7 @@ const (
 	retried        kind = "retried"
 	failed         kind = "failed"
 	ranAfterCommit kind = "AfterCommit ran"
+	startedAgain   kind = "handler started again"
 	returned       kind = "returned message published"
 	forwarded      kind = "outbox message published"
 	delayed        kind = "delayed message published"

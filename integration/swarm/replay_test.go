@@ -212,7 +212,7 @@ func (in *instance) handleAgain(handler string, msgs []*message.Message) (produc
 
 		e := in.eventOf(subject)
 		row := effect{subject: subject, run: fmt.Sprint(firstRun, replaySuffix), payload: string(msg.Payload), line: handler + "/" + e.key}
-		in.note(in.name, "handler started again", subject, row.run)
+		in.note(in.name, startedAgain, subject, row.run)
 		if err = in.work(ctx, e, row); err == nil && e.hasSlip() {
 			err = in.finishEvent(ctx, row)
 		}
