@@ -20,6 +20,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -32,6 +33,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"KeepsOperatorsChanges": testKeepsOperatorsChanges,
 		"ParkingHasAnotherKey":  testParkingHasAnotherKey,
 		"HiddenWithPayloads":    testHiddenWithPayloads,
+		"IsErased":              testIsErased,
 		"EndsWithTheRetention":  testEndsWithTheRetention,
 		"Pages":                 testPages,
 		"AnyKeyWorks":           testAnyKeyWorks,
@@ -173,6 +175,31 @@ func testHiddenWithPayloads(t *testing.T, d dbtest.Driver) {
 		require.NotContains(t, run(t, s.Store, "event", subject, "--no-payloads"), "kari")
 		require.NotContains(t, run(t, s.Store, "event", subject, "--no-payloads", "--json"), "kari")
 	}
+}
+
+// testIsErased executes the manual's statements.
+func testIsErased(t *testing.T, d dbtest.Driver) {
+	db := d.Open(t)
+	for i, key := range []string{"kari@example.com", "ola@example.com"} {
+		id := strconv.Itoa(i)
+		claimBatch(t, db.Store, id, key, key)
+		run(t, db.Store, "forget", "stats", id+"-000")
+		require.NoError(t, db.SaveFailure(t.Context(), idempotency.FailedEvent{SubscriberID: "label", EventID: id, OrderingKey: key, Error: "invalid zip"}))
+		require.NoError(t, dbtest.ErrorOf(db.BeginCall(t.Context(), idempotency.CallIntent{
+			Name: "welcome", Key: id, Request: []byte("1"), Event: idempotency.Key{SubscriberID: "email", EventID: id}, OrderingKey: key,
+		})))
+		require.Len(t, readHistory(t, db.Store, key).Steps, 4)
+	}
+
+	statements := manualtest.Block(t, "sql", "update idempotency_claim set ordering_key")
+	if d.Is("SQLite") {
+		statements = strings.ReplaceAll(statements, "'kari@example.com'", manualtest.Find(t, "write the key as `([^`]+)`"))
+	}
+	dbtest.ExecuteAll(t, db.Pool, strings.Split(strings.TrimSuffix(statements, ";\n"), ";\n")...)
+
+	require.Empty(t, readHistory(t, db.Store, "kari@example.com").Steps)
+	require.Len(t, readHistory(t, db.Store, "ola@example.com").Steps, 4)
+	require.Contains(t, run(t, db.Store, "event", "0-001"), "stats will skip redeliveries")
 }
 
 func testEndsWithTheRetention(t *testing.T, d dbtest.Driver) {

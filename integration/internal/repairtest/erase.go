@@ -71,6 +71,7 @@ func erasure(t *testing.T, d dbtest.Driver) {
 	require.Equal(t, 2, calls)
 
 	dbtest.ExecuteAll(t, s.Pool, ids...)
+	requireOneRow("call where event_id is not null")
 	requireOneRow("call", "change where action = 'skip'")
 	require.Contains(t, s.run("event", "kari"), "No matches were found")
 
