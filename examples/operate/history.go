@@ -2,7 +2,7 @@ package main
 
 // history fills the library's tables with two weeks of made-up activity, so that the web UI has
 // something to show. A real service should never write to these tables directly.
-const history = dailyTraffic + lastMails + unpublishedMessages + paymentCalls + failedEvents
+const history = dailyTraffic + lastMails + unpublishedMessages + paymentCalls + failedEvents + orderingKeys
 
 // dailyTraffic gives each handler its claims. It steps back through two weeks in 5,000 intervals of
 // 241.6 seconds, and keeps between 10% and 100% of the steps, following a cosine with a period of
@@ -65,4 +65,12 @@ insert into idempotency_failure (subscriber_id, event_id, topic, outcome, error,
 	`strftime('%Y-%m-%dT%H:%M:%fZ', 'now', '-2 hours')),
 	('search.update-order', 'order-placed/O-48209', 'orders', 'failed', ` +
 	`'index order O-48209: the index is read-only', strftime('%Y-%m-%dT%H:%M:%fZ', 'now', '-51 minutes'));
+`
+
+// orderingKeys puts the troubled events and their calls in their orders' histories.
+const orderingKeys = `
+update idempotency_claim set ordering_key = cast(substr(event_id, -7) as blob) where event_id like '%/O-%';
+update idempotency_failure set ordering_key = cast(substr(event_id, -7) as blob);
+update idempotency_call set ordering_key = cast(key as blob), ` +
+	`subscriber_id = 'billing.capture-payment', event_id = 'order-placed/' || key;
 `

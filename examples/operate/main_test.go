@@ -47,6 +47,7 @@ func TestOperate(t *testing.T) {
 	awaitText("/idempotency/", "went quiet")
 	awaitText("/metrics", `idempotency_attempts_total{outcome="processed"`)
 	awaitText("/idempotency/", "2 waiting behind")
+	awaitText("/idempotency/?event=O-48220", "1 step needs attention")
 
 	post := func(query string) {
 		response, err := http.PostForm("http://"+listener.Addr().String()+"/idempotency/"+query, nil)

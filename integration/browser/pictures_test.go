@@ -46,6 +46,9 @@ func TestPictures(t *testing.T) {
 
 	b.click("order-placed/O-48220")
 	b.savePicture("operate-event.png", "light", wholePage)
+
+	b.open(address + "?event=O-48220")
+	b.savePicture("operate-history.png", "light", "document.querySelector('.history').getBoundingClientRect().bottom + 24")
 }
 
 const pictureWidth = 1000

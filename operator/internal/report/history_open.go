@@ -7,12 +7,10 @@ import (
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // maxOpenSteps is how many unfinished steps a history lists from each queue or table.
@@ -25,27 +23,22 @@ func (r *historyReader) readParked(ctx context.Context) {
 		return
 	}
 
+	// The first event of a queue says how many are behind it, so a cut queue needs no remark.
 	queued := readParkingSection(ctx, r.sectionReader, "parked events",
-		func(ctx context.Context, table backend.ParkingTable) ([]parked.Summary, error) {
-			return table.ListQueues(ctx, r.OrderingKey, maxOpenSteps)
+		func(ctx context.Context, table backend.ParkingTable) ([]ParkedEvent, error) {
+			found, err := table.ListQueues(ctx, r.OrderingKey, maxOpenSteps)
+			return newParkedEvents(ctx, table, eventsOf(found)), err
 		})
 	others := readParkingSection(ctx, r.sectionReader, "parked events",
-		func(ctx context.Context, table backend.ParkingTable) ([]parked.Summary, error) {
-			return table.ListOutsideQueues(ctx, r.OrderingKey, maxOpenSteps+1)
+		func(ctx context.Context, table backend.ParkingTable) ([]ParkedEvent, error) {
+			found, err := table.ListOutsideQueues(ctx, r.OrderingKey, maxOpenSteps+1)
+			return newParkedEvents(ctx, table, eventsOf(found)), err
 		})
 	if backend.IsParkingForbidden(r.lastParkingErr) {
 		r.addGap("This database user can't read parked events, so they aren't shown.")
 	}
 
-	// The first event of a queue says how many are behind it.
-	for _, summary := range slices.Concat(queued, firstOpen(r, others, "parked events")) {
-		event := newParkedEvent(r.store.Privacy, parking.Event(summary))
-		if event.namedCall != "" {
-			event.Call = readSection(ctx, r.sectionReader, "the call", func(ctx context.Context) (string, error) {
-				id, _ := explainCall(ctx, r.store, event.namedCall, event.Error)
-				return id, nil
-			})
-		}
+	for _, event := range slices.Concat(queued, firstOpen(r, others, "parked events")) {
 		r.Steps = append(r.Steps, parkedStep(&event))
 	}
 }

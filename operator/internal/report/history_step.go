@@ -9,7 +9,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // StepKind says what a [Step] is about. The values are part of the CLI's JSON. A claim's kind is its
@@ -151,9 +150,12 @@ func parkedStep(e *ParkedEvent) Step {
 	step := Step{
 		Time: e.ParkedAt, Kind: StepParked, Progress: ProgressWaiting, State: "parked, " + e.Label(),
 		SubscriberID: e.SubscriberID, EventID: e.EventID, Topic: e.Topic, Error: e.Error,
-		Call: e.Call, Number: e.ID, Behind: e.Behind,
+		Number: e.ID, Behind: e.Behind,
 	}
-	if e.State == parking.Stuck {
+	if e.AwaitsCall {
+		step.Call = e.awaitedCall.String()
+	}
+	if e.IsStuck() || e.AwaitsCall {
 		step.Progress = ProgressStuck
 	}
 	return step
