@@ -44,6 +44,16 @@ func BenchmarkSizing(b *testing.B) {
 //
 // In a new table, a claim took about 260 bytes, including indexes.
 func BenchmarkSizingSteadyState(b *testing.B) {
+	for name, keySQL := range map[string]string{"none": "null", "number": orderNumber, "uuid": "gen_random_uuid()::text::bytea"} {
+		b.Run("key="+name, func(b *testing.B) { measureSteadyState(b, keySQL) })
+	}
+}
+
+// orderNumber is the SQL for an ordering key of eight digits.
+const orderNumber = "(1e7 + floor(random() * 9e7))::text::bytea"
+
+func measureSteadyState(b *testing.B, keySQL string) {
+	b.Helper()
 	const claims, vacuumsPerPeriod, periods = 50_000, 5, 6
 	const expiring = claims / vacuumsPerPeriod
 
@@ -52,11 +62,11 @@ func BenchmarkSizingSteadyState(b *testing.B) {
 		return float64(db.number(b, "select pg_total_relation_size('idempotency_claim')")) / claims
 	}
 
-	db.addClaims(b, claims)
+	db.addClaims(b, claims, keySQL)
 	b.ReportMetric(bytesPerClaim(), "new-B/claim")
 
 	for range periods * vacuumsPerPeriod {
-		db.addClaims(b, expiring)
+		db.addClaims(b, expiring, keySQL)
 		db.exec(b, fmt.Sprintf(`delete from idempotency_claim where ctid = any(array(
 			select ctid from idempotency_claim where subscriber_id = 'shipping' order by claimed_at limit %d))`, expiring))
 		db.exec(b, "vacuum idempotency_claim")
@@ -73,7 +83,7 @@ func BenchmarkSizingCheckpoint(b *testing.B) {
 	const claims, events = 500_000, 300
 
 	db := openPgxBackend(b)
-	db.addClaims(b, claims)
+	db.addClaims(b, claims, orderNumber)
 	db.exec(b, "vacuum analyze idempotency_claim")
 	service := startProduction(b, db, 1)
 	load := service.contender(b, "library", 8)
@@ -83,7 +93,7 @@ func BenchmarkSizingCheckpoint(b *testing.B) {
 	b.ReportMetric(service.turns[0]["wal-B"], "after-checkpoint-wal-B/op")
 
 	// These claims change almost every page of the primary key.
-	db.addClaims(b, claims/10)
+	db.addClaims(b, claims/10, orderNumber)
 	load.take(events)
 	b.ReportMetric(service.turns[1]["wal-B"], "later-wal-B/op")
 }
@@ -107,10 +117,10 @@ func BenchmarkSizingSHA256(b *testing.B) {
 
 // addClaims inserts claims with random event IDs. Each gets its own time, as a real claim does,
 // because an index stores equal values more compactly.
-func (db *backend) addClaims(b *testing.B, n int) {
+func (db *backend) addClaims(b *testing.B, n int, keySQL string) {
 	b.Helper()
-	db.exec(b, fmt.Sprintf(`insert into idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
-		select 'shipping', gen_random_uuid(), 'orders', sha256(''), clock_timestamp() from generate_series(1, %d)`, n))
+	db.exec(b, fmt.Sprintf(`insert into idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at, ordering_key)
+		select 'shipping', gen_random_uuid(), 'orders', sha256(''), clock_timestamp(), %s from generate_series(1, %d)`, keySQL, n))
 }
 
 // random replaces event IDs by random ones.
