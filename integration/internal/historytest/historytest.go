@@ -19,6 +19,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/manualtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -33,6 +34,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"KeepsOperatorsChanges": testKeepsOperatorsChanges,
 		"ParkingHasAnotherKey":  testParkingHasAnotherKey,
 		"HiddenWithPayloads":    testHiddenWithPayloads,
+		"AwaitsOtherHandlers":   testAwaitsOtherHandlers,
 		"IsErased":              testIsErased,
 		"EndsWithTheRetention":  testEndsWithTheRetention,
 		"Pages":                 testPages,
@@ -110,9 +112,11 @@ func testKeepsOperatorsChanges(t *testing.T, d dbtest.Driver) {
 	s := OpenShop(t, d, nil)
 	s.PlaceFourOrders()
 
-	run(t, s.Store, "forget", "shop.stats", "placed/4711")
+	s.Place("4716", Fine)
+	s.AwaitSteps("4716", complete...)
+	run(t, s.Store, "forget", "shop.stats", "placed/4716")
 	forgotten := slices.DeleteFunc(slices.Clone(complete), func(text string) bool { return strings.HasSuffix(text, "shop.stats") })
-	s.AwaitSteps("4711", with(forgotten, "finished change forget shop.stats", "waiting awaited shop.stats")...)
+	s.AwaitSteps("4716", with(forgotten, "finished change forget shop.stats", "waiting awaited shop.stats")...)
 
 	run(t, s.Store, "discard-parked", "shop.label", s.find("4712", "stuck parked shop.label").EventID)
 	s.AwaitSteps("4712", with(emailed, "finished discarded shop.label", "finished change discard-parked shop.label")...)
@@ -264,10 +268,7 @@ func testPages(t *testing.T, d dbtest.Driver) {
 	}))
 	want := map[string]int{"oldest": 1}
 	for batch, size := range []int{30, 1, 130, 20, 30, 49, 1} {
-		// SQLite's times are in milliseconds, and batches with the same time would share a page.
-		started := time.Now()
-		await.True(t, func() bool { return time.Since(started) > time.Millisecond })
-
+		awaitNextMillisecond(t)
 		claimBatch(t, store, strconv.Itoa(batch), append(slices.Repeat([]string{"busy"}, size), "other", "")...)
 		for i := range size {
 			want[fmt.Sprintf("%d-%03d", batch, i)] = 1
@@ -353,6 +354,36 @@ func testFailuresAndSkips(t *testing.T, d dbtest.Driver) {
 
 	require.Contains(t, readHistory(t, store, "1").Gaps[0], "outbox messages weren't searched", "no service has named its key")
 	require.Contains(t, run(t, store, "event", "1"), "the search was incomplete")
+}
+
+func testAwaitsOtherHandlers(t *testing.T, d dbtest.Driver) {
+	store := openStore(t, d)
+	shop := &Shop{t: t, Store: store}
+	claim := func(subscriberID, eventID, key string) {
+		awaitNextMillisecond(t)
+		require.NoError(t, stores.Commit(t.Context(), store, idempotency.Claim{
+			SubscriberID: subscriberID, EventID: eventID, Topic: "orders", OrderingKey: key,
+		}))
+	}
+	claim("label", "before email existed", "1")
+	claim("email", "by an old instance", "")
+	claim("label", "by an old instance", "1")
+	shop.AwaitSteps("1", "finished processed label", "finished processed label")
+
+	// The event's ID is its ordering key, as it often is.
+	claim("label", "2", "2")
+	shop.AwaitSteps("2", "finished processed label", "waiting awaited email")
+	require.Regexp(t, `(?s)Ordering key 2:.*label will skip redeliveries`, run(t, store, "event", "2"))
+
+	run(t, store, "pause", "email")
+	shop.AwaitSteps("2", "finished processed label", "stuck awaited email")
+}
+
+// awaitNextMillisecond gives the next claim a time of its own, even on SQLite.
+func awaitNextMillisecond(t *testing.T) {
+	t.Helper()
+	started := time.Now()
+	await.True(t, func() bool { return time.Since(started) > time.Millisecond })
 }
 
 func testScansLargeOutboxes(t *testing.T, d dbtest.Driver) {

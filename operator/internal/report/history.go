@@ -92,8 +92,8 @@ type historyReader struct {
 }
 
 // readHistory returns the history of the first spelling that has any steps, or else nil and a
-// sentence about how far ordering keys were searched.
-func (f Finder) readHistory(ctx context.Context, spellings ...string) (*History, string) {
+// sentence about how far ordering keys were searched. exact is what the same text has found as an ID.
+func (f Finder) readHistory(ctx context.Context, exact exactMatch, spellings ...string) (*History, string) {
 	switch {
 	case !f.store.HasDatabases():
 		return nil, "Ordering keys can't be searched in this store."
@@ -104,11 +104,11 @@ func (f Finder) readHistory(ctx context.Context, spellings ...string) (*History,
 
 	r := historyReader{Finder: f, names: f.readKeyNames(ctx)}
 	for _, key := range slices.Compact(spellings) {
-		if key == "" {
+		r.History = History{OrderingKey: key, Before: f.Before}
+		if key == "" || exact.exists() && !r.isAlsoKey(ctx, exact) {
 			continue
 		}
 
-		r.History = History{OrderingKey: key, Before: f.Before}
 		r.readPage(ctx)
 		if len(r.Steps) > 0 {
 			r.Limits = r.limits()
@@ -128,6 +128,18 @@ func (f Finder) readKeyNames(ctx context.Context) []audit.KeyName {
 	// A shard that was added later has younger copies.
 	slices.SortStableFunc(names, func(a, b audit.KeyName) int { return cmp.Or(cmp.Compare(a.Name, b.Name), a.Since.Compare(b.Since)) })
 	return slices.CompactFunc(names, func(a, b audit.KeyName) bool { return a.Name == b.Name })
+}
+
+// isAlsoKey reports whether an event's or call's ID is an ordering key as well. It only uses indexes,
+// so that the page of an event doesn't have to wait for a scan of the outboxes.
+func (r *historyReader) isAlsoKey(ctx context.Context, exact exactMatch) bool {
+	hasKey := func(e ParkedEvent) bool { return e.Key == r.OrderingKey }
+	if slices.Contains(exact.OrderingKeys, r.OrderingKey) || slices.ContainsFunc(exact.Parked, hasKey) {
+		return true
+	}
+
+	newest, _ := r.nthNewest(ctx, time.Time{}, 0)
+	return !newest.IsZero()
 }
 
 // readPage reads the tables in the order that an event passes through them, so that a step that

@@ -46,6 +46,9 @@ func (r *historyReader) notFoundText() string {
 	if len(r.names) == 0 {
 		return "To search by ordering key, such as an order's number, use WithOrderingKey in the service."
 	}
+	if !r.History.Before.IsZero() {
+		return "No step of this ordering key finished before " + display.ExactTime(r.History.Before) + "."
+	}
 
 	text := "Nothing is recorded under this ordering key, which doesn't rule out events without the metadata " +
 		r.describeNames() + ", events past their retention period, or events in other services' databases."

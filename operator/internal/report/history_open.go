@@ -3,7 +3,6 @@ package report
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -126,29 +125,36 @@ func (r *historyReader) readAwaited(ctx context.Context) {
 		}
 	}
 
-	awaited := make(map[string][]Step) // by subscriber ID
+	missed := make(map[string][]Step) // other handlers' steps, by the subscriber ID that lacks them
 	for _, byTopic := range gatherHistory(ctx, r, func(ctx context.Context, s *search.Searcher) (map[string][]string, error) {
 		return s.Topics(ctx)
 	}) {
 		for _, event := range events {
 			for _, subscriberID := range byTopic[event.Topic] {
-				if step := awaitedStep(subscriberID, event); !seen[step.key()] {
-					seen[step.key()] = true
-					awaited[subscriberID] = append(awaited[subscriberID], step)
+				if key := (idempotency.Key{SubscriberID: subscriberID, EventID: event.EventID}); !seen[key] {
+					seen[key] = true
+					missed[subscriberID] = append(missed[subscriberID], event)
 				}
 			}
 		}
 	}
+	if len(missed) == 0 {
+		return
+	}
 
-	for _, subscriberID := range slices.Sorted(maps.Keys(awaited)) {
-		r.addAwaited(ctx, subscriberID, awaited[subscriberID])
+	stats := readSection(ctx, r.sectionReader, historySection, r.store.Stats)
+	for subscriberID, steps := range missed {
+		// Before a handler's oldest claim, either it didn't exist or its claims have expired.
+		oldest := StatsOf(stats, subscriberID).Oldest
+		r.addAwaited(ctx, subscriberID, Filter(steps, func(s Step) bool { return !s.Time.Before(oldest) }))
 	}
 }
 
 // addAwaited leaves out the events whose claims are on another page or have no ordering key, and those
 // that may be further back in the handler's queue of parked events.
 func (r *historyReader) addAwaited(ctx context.Context, subscriberID string, steps []Step) {
-	if r.has(func(s Step) bool { return s.SubscriberID == subscriberID && s.Behind >= maxOpenSteps }) {
+	hasLongQueue := r.has(func(s Step) bool { return s.SubscriberID == subscriberID && s.Behind >= maxOpenSteps })
+	if hasLongQueue || len(steps) == 0 {
 		return
 	}
 
@@ -167,9 +173,6 @@ func (r *historyReader) addAwaited(ctx context.Context, subscriberID string, ste
 
 	isPaused := len(steps) > 0 && len(r.readPauses(ctx, subscriberID)) > 0
 	for _, step := range steps {
-		if isPaused {
-			step = step.whilePaused()
-		}
-		r.Steps = append(r.Steps, step)
+		r.Steps = append(r.Steps, awaitedStep(subscriberID, step, isPaused))
 	}
 }

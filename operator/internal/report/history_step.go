@@ -161,16 +161,16 @@ func parkedStep(e *ParkedEvent) Step {
 	return step
 }
 
-func awaitedStep(subscriberID string, event Step) Step {
-	return Step{
-		Kind: StepAwaited, Progress: ProgressWaiting, State: "no record yet, unless its claim has expired",
-		SubscriberID: subscriberID, EventID: event.EventID, Topic: event.Topic,
+// awaitedStep takes another handler's step for the same event.
+func awaitedStep(subscriberID string, other Step, isPaused bool) Step {
+	step := Step{
+		Kind: StepAwaited, Progress: ProgressWaiting, State: "no record yet",
+		SubscriberID: subscriberID, EventID: other.EventID, Topic: other.Topic,
 	}
-}
-
-func (s Step) whilePaused() Step {
-	s.Progress, s.State = ProgressStuck, "no record yet, and the handler is paused"
-	return s
+	if isPaused {
+		step.Progress, step.State = ProgressStuck, "no record yet, and the handler is paused"
+	}
+	return step
 }
 
 func unpublishedStep(e idempotency.UnpublishedEvent) Step {

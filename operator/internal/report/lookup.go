@@ -43,8 +43,8 @@ func NewFinder(store backend.Reader, page, payloadBytes int) Finder {
 // LookupExact finds only the event, call or ordering key that's exactly id. Unlike [Finder.Search], it
 // doesn't clean up the ID or add partial matches, except that an ordering key may have escaped bytes.
 func (f Finder) LookupExact(ctx context.Context, id string) *Result {
-	history, _ := f.readHistory(ctx, id, display.UnescapeBytes(id))
 	exact := f.readExact(ctx, id)
+	history, _ := f.readHistory(ctx, exact, id, display.UnescapeBytes(id))
 
 	// A call's audit records are in the shard of its operation key.
 	routingID := id

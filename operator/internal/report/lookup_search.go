@@ -33,10 +33,10 @@ const (
 //   - other claims, calls and audit records whose IDs contain the input, as far back as time allows.
 func (f Finder) Search(ctx context.Context, input string) *Result {
 	startedAt := time.Now()
-	history, noHistoryText := f.readHistory(ctx, input, display.UnescapeBytes(strings.TrimSpace(input)))
-
 	text, exact := f.readExactOrCleaned(ctx, input)
 	exact.Changes = f.ReadChanges(ctx, text, backend.AllShards)
+
+	history, noHistoryText := f.readHistory(ctx, exact, input, display.UnescapeBytes(strings.TrimSpace(input)))
 	if history != nil && (!exact.exists() || !f.Before.IsZero()) {
 		return f.historyResult(ctx, history)
 	}
