@@ -37,6 +37,7 @@ func RunRepair(t *testing.T, drivers dbtest.Drivers) {
 	drivers.Run(t, dbtest.Scenarios{
 		"CorrectsInPlace/keyed":     withTopics(testCorrectsInPlace(ByLetter)),
 		"SetsAsideAndResends/keyed": withTopics(testSetsAsideAndResends(ByLetter)),
+		"FollowsAResentMessage":     withTopics(testFollowsAResentMessage),
 		"KeepsATopicInOrder":        withTopics(testKeepsATopicInOrder),
 		"SendsNothingFromTheMiddle": withTopics(testSendsNothingFromTheMiddle),
 		"LosesNothingToAFailure":    withTopics(testLosesNothingToAFailure),
@@ -187,6 +188,20 @@ func testSetsAsideAndResends(key outbox.Option) func(t *testing.T, s *topicServi
 		require.Contains(t, s.must(t, "status"), "Nothing here needs you")
 		require.Regexp(t, "(?s)resend +event/a1.*set-aside +event/a1", s.must(t, "changes", ""))
 	}
+}
+
+func testFollowsAResentMessage(t *testing.T, s *topicService) {
+	s.publish(t, goneTopic, "a1")
+	number := s.first(t)
+	s.must(t, "set-aside", defaultTable, number)
+	s.must(t, "resend", asideTable, number)
+	require.Contains(t, s.must(t, "event", "event/a1"), "is waiting in "+defaultTable+" as number "+s.first(t))
+
+	Start(t, s.box.NewPublisher(t, pickyBroker{NewBroker()}))
+	await.Value(t, 1, func() int { return s.audited(t, "outbox-failure") })
+
+	require.Regexp(t, "(?s)the broker hasn't accepted it.*no queue is bound", s.must(t, "outbox", asideTable, number))
+	require.Regexp(t, "(?s)1 thing needs you.*no queue is bound", s.must(t, "status"))
 }
 
 func testKeepsATopicInOrder(t *testing.T, s *topicService) {

@@ -33,7 +33,7 @@ func (t *Tables) IsMoving(ctx context.Context, name string, cutoff time.Time) (b
 		return false, err
 	}
 
-	before, err := t.numbersStoredBefore(ctx, box, cutoff)
+	before, err := t.numbersStoredBefore(ctx, box, cutoff, maxWatched)
 	if err != nil {
 		return false, err
 	}
@@ -44,7 +44,7 @@ func (t *Tables) IsMoving(ctx context.Context, name string, cutoff time.Time) (b
 	for range watchTime / watchInterval {
 		wait.Sleep(ctx, watchInterval)
 
-		after, err := t.numbersStoredBefore(ctx, box, cutoff)
+		after, err := t.numbersStoredBefore(ctx, box, cutoff, maxWatched)
 		if err != nil {
 			return false, err
 		}
@@ -55,9 +55,10 @@ func (t *Tables) IsMoving(ctx context.Context, name string, cutoff time.Time) (b
 	return false, nil
 }
 
-func (t *Tables) numbersStoredBefore(ctx context.Context, box outbox, cutoff time.Time) ([]int64, error) {
+// numbersStoredBefore looks only at the first limit messages.
+func (t *Tables) numbersStoredBefore(ctx context.Context, box outbox, cutoff time.Time, limit int) ([]int64, error) {
 	var numbers []int64
-	err := t.read(ctx, box, t.firstMessages, []any{maxWatched}, func(row *sql.Rows) error {
+	err := t.read(ctx, box, t.firstMessages, []any{limit}, func(row *sql.Rows) error {
 		var number int64
 		var storedAt time.Time
 		if err := row.Scan(&number, tables.Timestamp{To: &storedAt}); err != nil {

@@ -68,6 +68,7 @@ func prepareOutboxMessage(ctx context.Context, store backend.Reader, c *Change, 
 
 	c.OutboxMessage = msg
 	c.outboxDB = databases[i]
+	c.Caution = msg.HungCaution()
 	return nil
 }
 
@@ -97,6 +98,6 @@ func outboxSubject(m *report.OutboxMessage) audit.Subject {
 	return audit.Subject{
 		EventID:     m.ID(),
 		OrderingKey: m.OrderingKey,
-		Position:    fmt.Sprintf("%s, number %d, for topic %s", m.Outbox, m.Number, m.Topic),
+		Position:    report.OutboxPosition(m.Outbox, m.Number) + "for topic " + m.Topic,
 	}
 }

@@ -59,7 +59,8 @@ var setAsideAction = Action{
 		MayBeDelivered + "If an instance is sending it right now, it may still be delivered.",
 	Button: "Set aside",
 
-	successText: "The message was set aside, and won't be sent until you resend it.",
+	successText: "The message was set aside. Unless an instance was already sending it, " +
+		"it won't go out until you resend it.",
 	auditPhrase: "set the message aside",
 	ArgsHelp:    outboxMessageArgs,
 

@@ -42,6 +42,13 @@ func (p printer) printLookupSubject(result *report.Result) {
 	}
 	if result.OutboxMessage != nil {
 		p.printOutboxMessage(result.OutboxMessage)
+		p.printField("caution", result.OutboxMessage.HungCaution())
+	}
+	if resent := result.Resent; resent != nil {
+		fmt.Fprintln(p.out, resent.State())
+		if resent.Waiting != nil {
+			p.printField("error", resent.Waiting.Error)
+		}
 	}
 
 	for _, record := range result.Changes {

@@ -175,7 +175,7 @@ func (f Finder) LookupOutboxMessage(ctx context.Context, name, numberText string
 		OutboxMessage: msg,
 		Lists:         Lists{page: FirstPageNumber, Missing: f.missing},
 		NotFoundText: "No matching message was found. " +
-			"Either it has been published or discarded, or the outbox name is wrong.",
+			"Either it has been published, discarded or resent with a new number, or the outbox name is wrong.",
 	}
 
 	if msg == nil && len(f.missing) == 0 {
@@ -187,6 +187,8 @@ func (f Finder) LookupOutboxMessage(ctx context.Context, name, numberText string
 
 		if hint := SetAsideHint(ctx, f.store, name, numberText); hint != "" {
 			result.NotFoundText = "The " + hint + "."
+		} else {
+			result.Resent = f.readResentByNumber(ctx, name, backend.ParseNumber(numberText))
 		}
 	}
 	return result
@@ -226,12 +228,12 @@ func (f Finder) readPauses(ctx context.Context, subscriberIDs ...string) []Pause
 // shown if they're set. Every lookup sets Text and Lists, and the rest depends on the lookup:
 //
 //	Lookup               Text                      Other fields
-//	Search               the search text           History, exactMatch, Unfinished, Matches
+//	Search               the search text           History, exactMatch, Resent, Unfinished, Matches
 //	LookupExact          the event's or call's ID  History, exactMatch
 //	LookupParked         the event's ID or number  exactMatch
 //	LookupGroup          the handler's name or ID  ParkedGroup, FailedGroup
 //	LookupHandler        the subscriber ID         IsHandler
-//	LookupOutboxMessage  the outbox's name         OutboxMessage
+//	LookupOutboxMessage  the outbox's name         OutboxMessage or Resent
 type Result struct {
 	// Text names the subject of the lookup, and is the result's title.
 	Text string
@@ -245,6 +247,7 @@ type Result struct {
 	ParkedGroup   *ParkedGroup
 	FailedGroup   FailureGroup
 	OutboxMessage *OutboxMessage
+	Resent        *Resent
 
 	// Unfinished lists the handlers on the event's topic that have no trace of the event.
 	Unfinished []string
@@ -269,7 +272,7 @@ type Result struct {
 // have missed something.
 func (r *Result) NotFound() string {
 	// A group needs no check of its own, since its members are in Lists and count as related.
-	hasSubject := r.exists() || r.History != nil || r.OutboxMessage != nil
+	hasSubject := r.exists() || r.History != nil || r.OutboxMessage != nil || r.Resent != nil
 	hasRelated := !r.Matches.isEmpty() || len(r.Lists.Outboxes) > 0 ||
 		r.Lists.maxLength() > 0 || len(r.Lists.FinalFailures) > 0
 

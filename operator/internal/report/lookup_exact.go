@@ -39,6 +39,15 @@ func (m exactMatch) exists() bool {
 	return len(m.Parked) > 0 || len(m.Records) > 0 || len(m.Failed) > 0 || len(m.Calls) > 0 || len(m.Changes) > 0
 }
 
+// NotExecutedAction is the action in the audit log that deletes a call's record.
+const NotExecutedAction = "not-executed"
+
+// IsCall reports whether the ID is that of a call, even one that's been marked as not executed.
+func (m exactMatch) IsCall() bool {
+	isDeletion := func(record audit.Change) bool { return record.Action == NotExecutedAction }
+	return len(m.Calls) > 0 || slices.ContainsFunc(m.Changes, isDeletion)
+}
+
 // parkedMatch holds parked events with their details. It includes the state of their handlers,
 // which may explain why the events aren't being retried.
 type parkedMatch struct {

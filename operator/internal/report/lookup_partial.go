@@ -9,6 +9,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -29,6 +30,14 @@ type PartialMatches struct {
 	Claims  search.Result[search.Claim]
 	Calls   search.Result[search.Call]
 	Changes search.Result[search.Change]
+
+	// latest says what was last done to the subjects in Changes, since the scan reads only their IDs.
+	latest map[idempotency.Key]*audit.Change
+}
+
+// Latest returns the newest audit record for an entry in Changes, or nil if it couldn't be read.
+func (m *PartialMatches) Latest(found search.Change) *audit.Change {
+	return m.latest[found.Key]
 }
 
 // isEmpty is safe to call on a nil pointer.
@@ -201,6 +210,29 @@ func (r *Result) dropListedChanges() {
 		ids = append(ids, failure.EventID)
 	}
 	r.Matches.excludeChangesTo(ids...)
+}
+
+// readLatestChanges prepares [PartialMatches.Latest]. matches may be nil.
+func (f Finder) readLatestChanges(ctx context.Context, matches *PartialMatches) {
+	if matches == nil {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, SectionTimeout)
+	defer cancel()
+
+	// The matches are listed even without their records, so this finder's errors are dropped.
+	quiet := NewFinder(f.store, FirstPageNumber, NoPayload)
+
+	matches.latest = make(map[idempotency.Key]*audit.Change)
+	for _, found := range matches.Changes.Found {
+		records := Filter(quiet.ReadChanges(ctx, found.EventID, backend.AllShards), func(record audit.Change) bool {
+			return record.SubscriberID == found.SubscriberID
+		})
+		if len(records) > 0 {
+			matches.latest[found.Key] = new(slices.MinFunc(records, newestChangeFirst))
+		}
+	}
 }
 
 // takeFinalFailures removes the claims that would wrongly be listed as processed, and returns their

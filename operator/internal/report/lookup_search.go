@@ -34,7 +34,6 @@ const (
 func (f Finder) Search(ctx context.Context, input string) *Result {
 	startedAt := time.Now()
 	text, exact := f.readExactOrCleaned(ctx, input)
-	exact.Changes = f.ReadChanges(ctx, text, backend.AllShards)
 
 	history, noHistoryText := f.readHistory(ctx, exact, input, display.UnescapeBytes(strings.TrimSpace(input)))
 	if history != nil && (!exact.exists() || !f.Before.IsZero()) {
@@ -67,6 +66,7 @@ func (f Finder) Search(ctx context.Context, input string) *Result {
 		History:       history,
 		noHistoryText: noHistoryText,
 		exactMatch:    exact,
+		Resent:        f.readResent(ctx, exact.Changes),
 		Unfinished:    unfinished,
 		Matches:       matches,
 		NotFoundText:  noSearchResultText + maybeDelayedHint(problems.outboxes),
@@ -92,6 +92,7 @@ func (f Finder) Search(ctx context.Context, input string) *Result {
 		result.Lists.FinalFailures = append(result.Lists.FinalFailures, failed.Change)
 	}
 	result.dropListedChanges()
+	f.readLatestChanges(ctx, matches)
 	if !exact.exists() && len(problems.dropped) > 0 {
 		result.Lists.Dropped = problems.dropped
 		result.NotFoundText += maybeDroppedText
@@ -121,13 +122,19 @@ func (f Finder) historyResult(ctx context.Context, history *History) *Result {
 // search. Surrounding spaces and escape sequences usually come from pasting, but a real ID can have
 // them too, so they're removed only if the input matches nothing as it is.
 func (f Finder) readExactOrCleaned(ctx context.Context, input string) (string, exactMatch) {
-	exact := f.readExact(ctx, input)
+	// An item that someone has just deleted is still the one that's meant, and has an audit record.
+	read := func(id string) exactMatch {
+		exact := f.readExact(ctx, id)
+		exact.Changes = f.ReadChanges(ctx, id, backend.AllShards)
+		return exact
+	}
+	exact := read(input)
 
 	cleaned := display.Unescape(strings.TrimSpace(input))
 	if exact.exists() || cleaned == input {
 		return input, exact
 	}
-	return cleaned, f.readExact(ctx, cleaned)
+	return cleaned, read(cleaned)
 }
 
 // searchParked returns the parked events that mention text and aren't already part of the exact
@@ -207,7 +214,7 @@ type relatedFilter struct {
 // newRelatedFilter looks for a known call as errors quote it, so that the page of pay/Q-1 doesn't
 // list the events of pay/Q-10.
 func newRelatedFilter(text string, exact exactMatch) relatedFilter {
-	if len(exact.Calls) > 0 {
+	if exact.IsCall() {
 		return relatedFilter{text: text, mention: strconv.Quote(text)}
 	}
 	return relatedFilter{text: text, mention: text}

@@ -40,8 +40,9 @@ func (r *sectionReader) readSetAside(ctx context.Context, boxes []Outbox) []Outb
 		})
 
 		for _, msg := range msgs {
-			msg.Error = visiblePublisherError(r.store.Privacy, msg.Error)
-			all = append(all, OutboxMessage{Outbox: box.Name + migrations.AsideSuffix, Message: msg})
+			aside := OutboxMessage{Outbox: box.Name + migrations.AsideSuffix, Message: msg}
+			aside.setError(r.store.Privacy, msg.Error)
+			all = append(all, aside)
 		}
 	}
 	return all
