@@ -1,6 +1,7 @@
 package operator_test
 
 import (
+	"html"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -23,14 +24,25 @@ const (
 	notExecuted = "?do=not-executed&of=payment.capture&id=O-1"
 )
 
-var seen = regexp.MustCompile(`name="seen" value="([^"]+)"`)
+var (
+	seen        = regexp.MustCompile(`name="seen" value="([^"]+)"`)
+	hiddenField = regexp.MustCompile(`<input type="hidden" name="(\w+)" value="([^"]*)">`)
+)
 
 // look returns the form that a person gets, to be sent later.
 func (s *site) look(t *testing.T, query string) url.Values {
 	t.Helper()
 	code, body := request(t, http.MethodGet, s.URL+query, nil)
 	require.Equal(t, http.StatusOK, code, body)
-	return url.Values{"seen": {seen.FindStringSubmatch(body)[1]}}
+	return hiddenFields(body)
+}
+
+func hiddenFields(markup string) url.Values {
+	form := url.Values{}
+	for _, field := range hiddenField.FindAllStringSubmatch(markup, -1) {
+		form.Set(field[1], html.UnescapeString(field[2]))
+	}
+	return form
 }
 
 // post sends a form and follows the redirection, as a browser does.
@@ -49,7 +61,8 @@ func TestChangesAreNotRepeated(t *testing.T) {
 	code, body := s.post(t, forget, first)
 	require.Equal(t, http.StatusOK, code, body)
 	require.Contains(t, body, "The claim was deleted")
-	s.Exec(t, `insert into idempotency_claim values ('shipping', 'order/1', now(), 'orders')`)
+	s.Exec(t, `insert into idempotency_claim values ('shipping', 'order/1', now(), 'orders');
+		update idempotency_change set changed_by = 'a colleague'`)
 
 	code, body = s.post(t, forget, second)
 

@@ -97,8 +97,8 @@ func TestOnlyTheOverviewRefreshes(t *testing.T) {
 
 	for query, want := range map[string]bool{"": true, "?page=2": true, "?event=order/1": false, forget: false, "?done=discard-outbox": true, "?do=unknown": false} {
 		_, body := request(t, http.MethodGet, s.URL+query, nil)
-		require.Equal(t, want, strings.Contains(body, "<script>"), query)
+		require.Equal(t, want, strings.Contains(body, "data-refresh"), query)
 	}
 	_, body := request(t, http.MethodPost, s.URL, nil)
-	require.NotContains(t, body, "<script>")
+	require.NotContains(t, body, "data-refresh")
 }

@@ -1,20 +1,14 @@
 package operator_test
 
 import (
-	"context"
 	"html"
 	"net/http"
-	"net/http/httptest"
-	"net/url"
-	"strings"
-	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
-	"github.com/watermill-idempotency/idempotency/operator"
 )
 
 // The parking name, billing, differs from the subscriber ID that the audit log has.
@@ -69,50 +63,28 @@ func TestRetrySaysThatNoInstanceIsRunning(t *testing.T) {
 	require.NotContains(t, s.get(t, results[0])+s.get(t, results[1])+s.run(t, "retry", "billing", "a"), hint)
 }
 
-func TestSecondTapGetsTheResultOfTheFirst(t *testing.T) {
+func TestRetryNoticeFollowsTheNextEvent(t *testing.T) {
 	t.Parallel()
-	s := newQuietSite(t)
-	s.BlockOutbox(t, "large")
-	s.stick(t, "single", "no rate", "")
-	s.stick(t, "a", "no card", "")
-	s.stick(t, "b", "no card", "")
-	page := operator.Handler(s.Store, anybody)
-	tap := func(ctx context.Context, page http.Handler, query string, form url.Values) *httptest.ResponseRecorder {
-		r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/"+query, strings.NewReader(form.Encode()))
-		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-		w := httptest.NewRecorder()
-		page.ServeHTTP(w, r)
-		return w
-	}
-	aborted, cancel := context.WithCancel(t.Context())
-	cancel()
-
-	group := "?do=discard-group&of=billing&id=" + parked.GroupOf("no card")
-	for query, notice := range map[string]string{
-		"?do=discard-parked&of=billing&id=1":            "The event was discarded.",
-		"?do=discard-outbox&of=idempotency_outbox&id=1": "The message was discarded.",
-		group: "Discarded 2 events.",
+	for query, order := range map[string][2]string{
+		"?do=run-first&of=billing&id=2": {"paid", "placed"},
+		"?do=retry&of=billing&id=1":     {"placed", "paid"},
 	} {
-		form := s.look(t, query)
-		if query == group {
-			s.stick(t, "late", "no card", "")
-		}
+		s := newQuietSite(t)
+		s.parkInLine(t, "placed", "no rate")
+		s.parkInLine(t, "paid", "")
+		first, next := order[0], order[1]
+		result := s.submit(t, query, s.look(t, query).Get("seen"))
 
-		var first *httptest.ResponseRecorder
-		var wg sync.WaitGroup
-		wg.Go(func() { first = tap(aborted, page, query, form) })
-		second := tap(t.Context(), page, query, form)
-		wg.Wait()
+		leased := s.take(t)[first]
+		s.Exec(t, "insert into idempotency_claim values ('billing.capture', '"+first+"', now(), 'orders')")
+		_, err := s.table().Finish(t.Context(), leased, 0)
+		require.NoError(t, err)
+		require.Regexp(t, `(?s)data-refresh="2".*The retry succeeded.*`+next+", hasn&#39;t finished yet", s.get(t, result))
 
-		require.Equal(t, http.StatusSeeOther, second.Code, query)
-		require.Equal(t, second.Header().Get("Location"), first.Header().Get("Location"))
-		require.Contains(t, s.get(t, second.Header().Get("Location")), notice)
-
-		otherInstance := tap(t.Context(), operator.Handler(s.Store, anybody), query, form).Body.String()
-		require.Regexp(t, "you confirm(ed)? twice", otherInstance)
-		require.NotContains(t, strings.ToLower(otherInstance), "nothing was changed")
+		leased = s.take(t)[next]
+		require.NoError(t, s.table().Reschedule(t.Context(), leased, parked.Failure{State: parked.Stuck, Error: "no zip", Attempts: leased.Attempts + 1}))
+		require.Contains(t, s.get(t, result), next+", then failed and is still parked: no zip")
 	}
-	require.Equal(t, []string{"late"}, s.parkedIDs(t))
 }
 
 func TestGroupLinksCoverOnlyTheListedEvents(t *testing.T) {

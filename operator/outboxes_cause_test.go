@@ -146,7 +146,7 @@ func TestBlockedMessageHasOneNameOnThePage(t *testing.T) {
 	withBlockedOutbox(t, "labels", func(t *testing.T, s *site) {
 		page := serve(t, operator.Handler(s.Store, nil), http.MethodGet, "")
 
-		require.Regexp(t, `(?s)Message 1</a> first failed.*First in line: <a [^>]*>message 1</a>.*, with (UUID|event ID) `, page)
+		require.Regexp(t, `(?s)Message 1</a> was stored.*First in line: <a [^>]*>message 1</a>.*, with (UUID|event ID) `, page)
 	})
 }
 

@@ -134,7 +134,8 @@ func correctionOnThePage(t *testing.T, d dbtest.Driver) {
 		code, text = s.page(query, formOf(text, payload))
 		require.Equal(t, wantCode, code)
 		require.Contains(t, text, wantText)
-		require.Contains(t, text, strings.ReplaceAll(payload, "\r", "")+"</textarea>", "the form keeps the text")
+		noCR := strings.NewReplacer("\r", "")
+		require.Contains(t, noCR.Replace(text), noCR.Replace(payload)+"</textarea>", "the page keeps the text")
 	}
 
 	post(strings.Replace(edited, ",", "", 1), http.StatusUnprocessableEntity, "fix line 3")
@@ -142,7 +143,8 @@ func correctionOnThePage(t *testing.T, d dbtest.Driver) {
 	post(`{"zip":"first thought"}`, http.StatusOK, `-   "zip": "bad"`)
 	post(edited, http.StatusConflict, `+   "zip": "5003"`)
 	require.NoError(t, s.correct("label", "1", `{"zip":"of a colleague"}`))
-	post(edited, http.StatusUnprocessableEntity, "the data was updated after you last viewed it")
+	post(edited, http.StatusConflict, `"zip": "of a colleague"`)
+	post(edited, http.StatusOK, `-   "zip": "of a colleague"`)
 	s.Exec(t, "update idempotency_parked set held_until = due_at * 2")
 	post(edited, http.StatusUnprocessableEntity, "the event is being retried right now")
 	s.Exec(t, "update idempotency_parked set held_until = 0")

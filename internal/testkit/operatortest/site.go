@@ -95,6 +95,17 @@ func (s *Site) Exec(t *testing.T, statement string) {
 	require.NoError(t, err)
 }
 
+// RefuseWrites makes every write fail with "the disk is full", until the function refuse is dropped.
+func (s *Site) RefuseWrites(t *testing.T) {
+	t.Helper()
+	s.Exec(t, `create function refuse() returns trigger language plpgsql as $$ begin raise 'the disk is full'; end $$;
+		do $$ declare name text; begin
+			for name in select tablename from pg_tables where schemaname = current_schema loop
+				execute format('create trigger refuse before insert or update or delete on %I execute function refuse()', name);
+			end loop;
+		end $$`)
+}
+
 // BlockOutbox leaves a message in an outbox since an hour ago, as number 1. Its topic, UUID and payload are the text.
 // The broker has been rejecting it for half an hour, with an error that ends with the text.
 func (s *Site) BlockOutbox(t *testing.T, text string) {

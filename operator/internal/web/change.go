@@ -21,6 +21,7 @@ const (
 	fieldSet     = "set"     // The metadata to set, with one NAME=VALUE per line.
 	fieldRemove  = "remove"  // The metadata to remove, with one name per line.
 	fieldSeen    = "seen"    // The version of the target that the user saw.
+	fieldTicket  = "ticket"  // Identifies the form, so that a repeat is recognized. See [tickets].
 	fieldAnyway  = "anyway"  // Set if the user insists on an unusual answer.
 	fieldPreview = "preview" // Identifies the diff that the user saw.
 )
@@ -41,20 +42,20 @@ func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
 			return errorView(err)
 		}
 		ui.writer.Log(ctx, visitor.name, req, err)
-		return ui.failedChangeView(ctx, visitor, req, err)
+		return failedChangeView(ctx, visitor, req, err)
 	}
 
-	if prepared.Correction != nil {
-		return ui.serveCorrection(r, visitor, prepared)
-	}
-	if isSubmitted {
+	switch {
+	case isSubmitted && prepared.Correction != nil:
+		return ui.submitCorrection(r, visitor, prepared)
+	case isSubmitted:
 		return ui.submitChange(r, visitor, req, prepared)
 	}
 
 	if err := prepared.LimitToListed(ctx, query.Get(paramListed)); err != nil {
-		return ui.failedChangeView(ctx, visitor, req, err)
+		return failedChangeView(ctx, visitor, req, err)
 	}
-	return confirmationView(http.StatusOK, prepared)
+	return confirmationView(prepared)
 }
 
 func requestFrom(query url.Values) change.Request {
@@ -77,7 +78,7 @@ func (ui *webUI) submitChange(r *http.Request, visitor visitor, req change.Reque
 
 	// An empty version would match whatever the target has become.
 	if prepared.IsDestructive && r.PostForm.Has(fieldSeen) && r.PostFormValue(fieldSeen) == "" {
-		return ui.failedChangeView(ctx, visitor, req, change.ErrStale)
+		return failedChangeView(ctx, visitor, req, change.ErrStale)
 	}
 
 	err := prepared.Execute(ctx, change.Confirmation{
@@ -89,13 +90,14 @@ func (ui *webUI) submitChange(r *http.Request, visitor visitor, req change.Reque
 	ui.writer.Log(ctx, visitor.name, req, err, prepared.LogDetails()...)
 
 	if errors.Is(err, change.ErrBadAnswer) {
-		// The form itself explains what is wrong with the answer.
-		v := confirmationView(http.StatusUnprocessableEntity, prepared)
+		problem := "Nothing was saved, because the response " + prepared.AnswerProblem() + "."
+		v := confirmationView(prepared).withProblem(http.StatusUnprocessableEntity, problem)
 		v.IsAnswerRejected = true
+		v.keepsInput = true
 		return v
 	}
 	if err != nil {
-		return ui.failedChangeView(ctx, visitor, req, err)
+		return failedChangeView(ctx, visitor, req, err)
 	}
 
 	// The next page shows whether this has worked, and the CLI explains a failure.
@@ -105,20 +107,22 @@ func (ui *webUI) submitChange(r *http.Request, visitor visitor, req change.Reque
 	return redirectToResult(prepared)
 }
 
-// alreadyDoneText allows for a double tap whose first request went to another instance.
+// alreadyDoneText allows for a repeat that the audit log doesn't show.
 const alreadyDoneText = "The change may already have been made, since that item wasn't found. " +
 	"This happens if you confirm twice, or if someone else got there first. " +
 	"Search for the item's ID to see who changed it."
 
 // failedChangeView asks for confirmation again if the target has changed since the user saw it, and
-// otherwise shows the error.
-func (ui *webUI) failedChangeView(ctx context.Context, visitor visitor, req change.Request, cause error) view {
+// otherwise shows the error. The new form starts from the target's current content, because one
+// that kept the user's text would undo the other change with a single click.
+func failedChangeView(ctx context.Context, visitor visitor, req change.Request, cause error) view {
 	var (
 		current *change.Change
 		v       view
 	)
 	err := cause
 	if errors.Is(cause, change.ErrStale) {
+		req.Answer = ""
 		current, err = change.Prepare(ctx, visitor.writer, req)
 	}
 
@@ -128,15 +132,15 @@ func (ui *webUI) failedChangeView(ctx context.Context, visitor visitor, req chan
 	case err != nil:
 		v = errorView(err)
 	case current.UsesToken():
-		v = confirmationView(http.StatusConflict, current)
-		v.Notice = "These aren't the events that you saw before, so they haven't been changed. " +
-			"If you confirmed twice, the first confirmation may have dealt with those."
+		v = confirmationView(current).withProblem(http.StatusConflict,
+			"These aren't the events that you saw before, so they haven't been changed. "+
+				"If you confirmed twice, the first confirmation may have dealt with those.")
 	default:
-		v = confirmationView(http.StatusConflict, current)
-		v.Notice = "Nothing was changed, because this item has been updated since you opened the page. " +
-			"Review it and try again."
+		v = confirmationView(current).withProblem(http.StatusConflict,
+			"This request wasn't carried out, because this item has been updated since you opened the page. "+
+				"The page now shows its current state, so review it and try again.")
 	}
 
-	v.refusal = cause
+	v.isRefused = errors.Is(cause, change.ErrRefused)
 	return v
 }

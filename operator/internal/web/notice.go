@@ -3,13 +3,16 @@ package web
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/operator/internal/backend"
 	"github.com/watermill-idempotency/idempotency/operator/internal/change"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -20,13 +23,26 @@ import (
 // The web UI has no sessions, so the outcome of a change travels in the URL that the browser is
 // redirected to. [resultQuery] writes these parameters, and [readNotice] reads them.
 const (
-	paramDone       = "done"       // The name of the action.
-	paramUnverified = "unverified" // Present if the IDs may be mistyped.
-	paramEvents     = "events"     // The number of events that a bulk action changed.
-	paramSubscriber = "subscriber" // The subscriber ID of the retried events.
-	paramAttempts   = "attempts"   // How often that event had failed before the retry.
-	paramSince      = "since"      // The database's time just before a bulk retry.
+	paramDone         = "done"          // The name of the action.
+	paramUnverified   = "unverified"    // Present if the IDs may be mistyped.
+	paramEvents       = "events"        // The number of events that a bulk action changed.
+	paramSubscriber   = "subscriber"    // The subscriber ID of the retried events.
+	paramAttempts     = "attempts"      // How often that event had failed before the retry.
+	paramSince        = "since"         // The database's time just before a bulk retry.
+	paramNext         = "next"          // The number of the event that's next in line after a retried one.
+	paramNextAttempts = "next_attempts" // How often that event had failed before the retry.
+	paramAside        = "aside"         // The table to which the message with paramNumber was moved.
+	paramRepeated     = "repeated"      // Present if the form was submitted more than once.
 )
+
+// withoutNotice returns a copy of query that selects the same page, but no notice.
+func withoutNotice(query url.Values) url.Values {
+	query = maps.Clone(query)
+	for _, name := range []string{paramDone, paramUnverified, paramAttempts, paramSince, paramRepeated} {
+		query.Del(name)
+	}
+	return query
+}
 
 // resultQuery returns the query of the page to show after a change.
 func resultQuery(done *change.Change) url.Values {
@@ -50,6 +66,13 @@ func resultQuery(done *change.Change) url.Values {
 		query.Set(paramParked, done.ID)
 		query.Set(paramSubscriber, done.Parked.SubscriberID)
 		query.Set(paramAttempts, strconv.Itoa(done.Parked.Attempts))
+		if next := nextInLine(done.Parked); next != nil {
+			query.Set(paramNext, strconv.FormatInt(next.ID, 10))
+			query.Set(paramNextAttempts, strconv.Itoa(next.Attempts))
+		}
+	case done.ActionName == change.SetAsideName:
+		query.Set(paramAside, done.Owner+migrations.AsideSuffix)
+		query.Set(paramNumber, done.ID)
 	case done.StartedBulkRetry():
 		query.Set(paramOwner, done.Owner)
 		query.Set(paramSubscriber, done.Execution.SubscriberID)
@@ -58,9 +81,21 @@ func resultQuery(done *change.Change) url.Values {
 	return query
 }
 
+// nextInLine returns the event that runs after a retried one, or nil. An event can be retried while
+// another is ahead of it only by overtaking that one.
+func nextInLine(event *report.ParkedEvent) *report.ParkedEvent {
+	if event.Ahead == nil && len(event.Next) > 0 {
+		return &event.Next[0]
+	}
+	return event.Ahead
+}
+
 // targetPageQuery selects the page on which the effect of a change is visible.
 func targetPageQuery(done *change.Change) url.Values {
 	switch {
+	case done.ActionName == change.ResendName:
+		// The page of the old number follows the message, and shows whether the broker accepts it.
+		return url.Values{paramOutbox: {done.Owner}, paramNumber: {done.ID}}
 	case done.IsBulk(), done.OutboxMessage != nil, done.IsHandler:
 		// The overview shows whether the handler or the outbox is making progress.
 		return url.Values{}
@@ -78,6 +113,10 @@ func targetPageQuery(done *change.Change) url.Values {
 // notice is the message at the top of the page that follows a change.
 type notice struct {
 	text string
+	link link
+
+	// isLive is true if the text describes the database's current state.
+	isLive bool
 
 	// isRetryPending is true if the notice is about a retry that should finish soon.
 	isRetryPending bool
@@ -88,10 +127,19 @@ type notice struct {
 
 // readNotice returns the zero value unless the query comes from [resultQuery].
 func readNotice(ctx context.Context, store backend.Reader, query url.Values) notice {
-	if retry := readRetryNotice(ctx, store, query); retry.text != "" {
-		return retry
+	n := readRetryNotice(ctx, store, query)
+	n.isLive = n.text != ""
+	if !n.isLive {
+		n = successNotice(query)
 	}
 
+	if query.Has(paramRepeated) {
+		n.text = strings.TrimSpace(n.text + " Your request arrived twice, and was carried out once.")
+	}
+	return n
+}
+
+func successNotice(query url.Values) notice {
 	// A missing or unknown name gives the zero action, whose notice is empty.
 	act := change.Actions[query.Get(paramDone)]
 	if act.Undo != nil && query.Has(paramUnverified) {
@@ -99,7 +147,13 @@ func readNotice(ctx context.Context, store backend.Reader, query url.Values) not
 			"not the real one."
 		return notice{text: act.Undo.Notice + hint}
 	}
-	return notice{text: act.SuccessNotice(backend.ParseNumber(query.Get(paramEvents)))}
+
+	n := notice{text: act.SuccessNotice(backend.ParseNumber(query.Get(paramEvents)))}
+	if query.Has(paramAside) {
+		page := url.Values{paramOutbox: query[paramAside], paramNumber: query[paramNumber]}
+		n.link = link{Text: "View message", URL: "?" + page.Encode()}
+	}
+	return n
 }
 
 // readRetryNotice reports the progress of a retry, which a running instance performs in the
@@ -124,7 +178,7 @@ func readRetryNotice(ctx context.Context, store backend.Reader, query url.Values
 	}
 
 	if obstacle := report.RetryObstacle(ctx, store, query.Get(paramOwner)); obstacle != "" {
-		return notice{text: progress.text + " " + obstacle, isRetryBlocked: true}
+		return notice{text: progress.text + " " + obstacle, link: progress.link, isRetryBlocked: true}
 	}
 	return progress
 }
@@ -160,7 +214,32 @@ func readSingleRetry(
 		const text = "The retry failed permanently, so the event's OnFinalFailure callback ran: "
 		return notice{text: text + display.Summary(failure.Position)}, nil
 	}
-	return notice{text: "The retry succeeded, and the event has been processed."}, nil
+	return readNextInLine(ctx, table, query), nil
+}
+
+// readNextInLine reports a retry's success, and whether that has unblocked its ordering key.
+func readNextInLine(ctx context.Context, table backend.ParkingTable, query url.Values) notice {
+	n := notice{text: "The retry succeeded, and the event has been processed."}
+	if !query.Has(paramNext) {
+		return n
+	}
+
+	// The rest of the page reports an error.
+	next, _ := report.FindParked(ctx, table, backend.ParseNumber(query.Get(paramNext)))
+	if next == nil {
+		return n
+	}
+
+	n.text += " The next event with the same ordering key, " + report.EventName(next.EventID) + ", "
+	n.link = link{Text: "View event", URL: "?" + url.Values{paramParked: query[paramNext]}.Encode()}
+	if int64(next.Attempts) > backend.ParseNumber(query.Get(paramNextAttempts)) {
+		n.text += "then failed and is still parked: " + display.Summary(next.Error)
+		return n
+	}
+
+	n.text += "hasn't finished yet."
+	n.isRetryPending = true
+	return n
 }
 
 // readBulkRetry counts all of the handler's events, even if only one group was retried, because an

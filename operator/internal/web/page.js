@@ -1,6 +1,9 @@
-// This script replaces the content of the page. A reload would end on the browser's error page while the service is down.
+// A refresh replaces the content of the page. A reload would end on the browser's error page while the service is down.
 const one = selector => document.querySelector(selector)
 let triedAt = Date.now(), isLoading = false
+
+// The notice about a change is shown once, since it stops being true if someone undoes the change.
+const query = one('main').dataset.next ?? location.search
 
 // A click leaves the focus on a link, but only the focus of the keyboard is visible.
 const isInUse = () => one('input:focus, main :focus-visible, details[open]') || !getSelection().isCollapsed ||
@@ -19,7 +22,7 @@ async function refresh() {
   isLoading = true
   const slow = setTimeout(warn, 5000, "The service hasn't responded yet.")
   try {
-    const response = await fetch(location.origin + location.pathname + location.search, {signal: AbortSignal.timeout(60000)})
+    const response = await fetch(location.origin + location.pathname + query, {signal: AbortSignal.timeout(60000)})
     const next = new DOMParser().parseFromString(await response.text(), 'text/html')
     // A proxy may answer with an error or a login page.
     if (!next.querySelector('main[data-time]')) throw new Error()
@@ -39,3 +42,14 @@ async function refresh() {
 
 setInterval(refresh, 500)
 document.addEventListener('visibilitychange', refresh)
+
+// Two taps could reach two instances at the same moment, when neither can know about the other.
+document.addEventListener('submit', event => {
+  const form = event.target
+  if (form.method != 'post') return
+  if (event.timeStamp - form.dataset.submittedAt < 5000) return event.preventDefault()
+  form.dataset.submittedAt = event.timeStamp
+})
+
+// This comes last, because browsers may refuse it if the URL has a password.
+if (query != location.search) history.replaceState(null, '', query)

@@ -2,11 +2,13 @@ package web
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"maps"
 	"net/http"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -17,18 +19,29 @@ import (
 // the slowest change.
 const submissionMemory = 15 * time.Minute
 
-// serveSubmission is [webUI.serveChange] for a POST. After a double tap, the browser shows only the
-// second response, so a repeat that finds its work done gets the response to the first submission.
+// serveSubmission is [webUI.serveChange] for a POST. Whatever goes wrong, the response has the text
+// that the user entered.
 func (ui *webUI) serveSubmission(r *http.Request, visitor visitor) view {
-	// Without a version, an equal form could mean a different target.
-	if r.PostFormValue(fieldSeen) == "" {
+	v := ui.submitOnce(r, visitor)
+	if !v.keepsInput {
+		v.Unsaved = enteredFields(r)
+	}
+	return v
+}
+
+// submitOnce carries out a form at most once, whatever its action. The page's script holds back a
+// second tap, but it may be turned off, and an impatient user may try again later. A repeat then
+// gets this instance's earlier response or, if another instance had the first request, what the
+// audit log says about it.
+func (ui *webUI) submitOnce(r *http.Request, visitor visitor) view {
+	// Without a ticket, an equal request could be meant to repeat the change.
+	if r.PostFormValue(fieldTicket) == "" {
 		return ui.serveChange(r, visitor)
 	}
 
 	// The second tap aborts the first request, which mustn't leave a change half made or its outcome
 	// unknown. A skip only waits for a lock, so the user may give up on it.
-	actionName := r.URL.Query().Get(paramAction)
-	if actionName != change.SkipName {
+	if r.URL.Query().Get(paramAction) != change.SkipName {
 		r = r.WithContext(context.WithoutCancel(r.Context()))
 	}
 
@@ -36,19 +49,95 @@ func (ui *webUI) serveSubmission(r *http.Request, visitor visitor) view {
 	earlier.mu.Lock()
 	defer earlier.mu.Unlock()
 
-	v := ui.serveChange(r, visitor)
-	if v.redirectTo != "" {
-		earlier.redirectTo = v.redirectTo
+	if earlier.redirectTo != "" {
+		return view{statusCode: http.StatusSeeOther, redirectTo: earlier.redirectTo + "&" + paramRepeated + "=1"}
+	}
+	if repeat, isRepeat := explainRepeat(r, visitor); isRepeat {
+		return repeat
 	}
 
-	// Groups and answered targets outlive their change. Any other target that is still there is a
-	// new one with the same ID, which the user has to see.
-	outlivesChange := change.Actions[actionName].UsesToken() || r.PostForm.Has(fieldAnswer)
-	isDone := errors.Is(v.refusal, change.ErrNothingToChange) || outlivesChange && errors.Is(v.refusal, change.ErrStale)
-	if isDone && earlier.redirectTo != "" {
-		return view{statusCode: http.StatusSeeOther, redirectTo: earlier.redirectTo}
+	v := ui.serveChange(r, visitor)
+	earlier.redirectTo = v.redirectTo
+
+	// The other instance may have got there first while this one was at work.
+	if v.isRefused {
+		if repeat, isRepeat := explainRepeat(r, visitor); isRepeat {
+			return repeat
+		}
 	}
 	return v
+}
+
+// explainRepeat reports whether the visitor has taken the form's action since they got the form. A
+// record doesn't say which group or edit it was about, so the view offers the change again if it can
+// still be made.
+func explainRepeat(r *http.Request, visitor visitor) (view, bool) {
+	req := requestFrom(r.URL.Query())
+	_, bookmark, _ := strings.Cut(r.PostFormValue(fieldTicket), " ")
+
+	record := change.ParseBookmark(bookmark).FindChange(r.Context(), visitor.store, visitor.name, req.ActionName)
+	if record == nil {
+		return view{}, false
+	}
+	text := "This request wasn't carried out, because you've already made such a change since you opened the page: " +
+		change.AuditSentence(*record) + " If you tapped twice, there's nothing more to do."
+
+	current, err := change.Prepare(r.Context(), visitor.writer, req)
+	if err != nil {
+		return messageView(http.StatusConflict, "You've already dealt with this item.", text), true
+	}
+	return confirmationView(current).withProblem(http.StatusConflict, text), true
+}
+
+// tickets issues the values of one page's [fieldTicket]. A ticket is a random text that tells the
+// form from all others, followed by a space and a [change.Bookmark].
+type tickets struct {
+	// parkingBookmark reads the audit log just once for each parking name.
+	parkingBookmark func(name string) change.Bookmark
+	changeBookmark  func(c *change.Change) change.Bookmark
+}
+
+func newTickets(ctx context.Context, visitor visitor) tickets {
+	byName := make(map[string]change.Bookmark)
+
+	return tickets{
+		changeBookmark: func(c *change.Change) change.Bookmark { return c.Bookmark(ctx) },
+		parkingBookmark: func(name string) change.Bookmark {
+			if _, isRead := byName[name]; !isRead {
+				byName[name] = change.ParkingBookmark(ctx, visitor.store, name)
+			}
+			return byName[name]
+		},
+	}
+}
+
+// Ticket is for a confirmation's form.
+func (t tickets) Ticket(c *change.Change) string {
+	return rand.Text() + " " + t.changeBookmark(c).String()
+}
+
+// RetryTicket is for the buttons that retry parked events without a confirmation. eventID is empty
+// for several events.
+func (t tickets) RetryTicket(name, eventID string) string {
+	bookmark := t.parkingBookmark(name)
+	bookmark.EventID = eventID
+	return rand.Text() + " " + bookmark.String()
+}
+
+// enteredField is a field in which the user has entered something.
+type enteredField struct {
+	Label string
+	Text  string
+}
+
+func enteredFields(r *http.Request) []enteredField {
+	fields := []enteredField{
+		{Label: "Topic", Text: r.PostFormValue(fieldTopic)},
+		{Label: "Payload or response", Text: r.PostFormValue(fieldAnswer)},
+		{Label: "Metadata to set", Text: r.PostFormValue(fieldSet)},
+		{Label: "Metadata to remove", Text: r.PostFormValue(fieldRemove)},
+	}
+	return slices.DeleteFunc(fields, func(field enteredField) bool { return field.Text == "" })
 }
 
 // submissions remembers the forms that this instance has recently received. The zero value is ready
