@@ -21,4 +21,5 @@ func TestStuckOutboxInBrowser(t *testing.T) {
 	require.EqualValues(t, 360, b.eval("document.documentElement.scrollWidth"))
 	b.click("Message 1")
 	require.Contains(t, b.text(), "payload labels")
+	require.Greater(t, b.eval("document.querySelector('main nav').getBoundingClientRect().top - document.querySelector('h2').getBoundingClientRect().bottom"), 8.0)
 }
