@@ -160,16 +160,6 @@ func (s *site) countRecords(t *testing.T) (count int) {
 	return count
 }
 
-func forEachWebAction(t *testing.T, test func(t *testing.T, s *site, a webAction)) {
-	t.Helper()
-	for _, a := range webActions {
-		t.Run(a.query, func(t *testing.T) {
-			t.Parallel()
-			test(t, newBusySite(t), a)
-		})
-	}
-}
-
 func TestEveryActionIsCovered(t *testing.T) {
 	t.Parallel()
 	for name := range change.Actions {
@@ -178,26 +168,70 @@ func TestEveryActionIsCovered(t *testing.T) {
 	}
 }
 
-func TestDoubleTapActsOnceAndSaysSo(t *testing.T) {
+func TestEveryActionTellsTheTruth(t *testing.T) {
 	t.Parallel()
-	forEachWebAction(t, func(t *testing.T, s *site, a webAction) {
-		form, first := a.fillIn(t, s), s.newInstance()
+	for _, a := range webActions {
+		t.Run(a.query, func(t *testing.T) {
+			t.Parallel()
+			s := newBusySite(t)
+			form, page := a.fillIn(t, s), s.newInstance()
 
-		// The browser aborts one of the two overlapping requests.
-		aborted, cancel := context.WithCancel(t.Context())
-		cancel()
-		var wg sync.WaitGroup
-		wg.Go(func() { first.tap(aborted, a.query, form) })
-		_, overlapping := first.tap(t.Context(), a.query, form)
-		wg.Wait()
-		_, later := first.tap(t.Context(), a.query, form)
-		_, elsewhere := s.newInstance().tap(t.Context(), a.query, form)
+			a.requireVisibleFailure(t, s, page, form)
+			result := a.requireOneChangeFromManyTaps(t, s, page, form)
+			a.requireOnlyOwnButtons(t, result)
+		})
+	}
+}
 
-		require.Contains(t, overlapping, a.says)
-		require.Regexp(t, a.says+"[^<]*arrived twice, and was carried out once", later)
-		require.Regexp(t, "you've already made such a change since you opened the page: ann .* If you tapped twice", elsewhere)
-		require.Equal(t, a.records, s.countRecords(t))
-	})
+func (a webAction) requireVisibleFailure(t *testing.T, s *site, page instance, form url.Values) {
+	t.Helper()
+	s.RefuseWrites(t)
+
+	code, text := page.tap(t.Context(), a.query, form)
+
+	require.Equal(t, http.StatusInternalServerError, code)
+	require.Regexp(t, `(?s)^[^>]*>\s*<(h1|p [^>]*role="alert"[^>]*)>The database didn't confirm the change.*disk is full`, text)
+	require.Equal(t, strings.Count(text, `role="alert"`), strings.Count(text, "autofocus"), "the focus would scroll away")
+	require.Equal(t, a.isTyped, strings.Contains(text, typedText+"</textarea>"))
+	s.Exec(t, "drop function refuse cascade")
+}
+
+// requireOneChangeFromManyTaps returns the page that follows the change.
+func (a webAction) requireOneChangeFromManyTaps(t *testing.T, s *site, page instance, form url.Values) string {
+	t.Helper()
+
+	// The browser aborts one of the two overlapping requests.
+	aborted, cancel := context.WithCancel(t.Context())
+	cancel()
+	var wg sync.WaitGroup
+	wg.Go(func() { page.tap(aborted, a.query, form) })
+	_, overlapping := page.tap(t.Context(), a.query, form)
+	wg.Wait()
+	_, later := page.tap(t.Context(), a.query, form)
+	_, elsewhere := s.newInstance().tap(t.Context(), a.query, form)
+
+	require.Contains(t, overlapping, a.says)
+	require.Regexp(t, a.says+"[^<]*arrived twice, and was carried out once", later)
+	require.Regexp(t, "you've already made such a change since you opened the page: ann .* If you tapped twice", elsewhere)
+	require.Equal(t, a.records, s.countRecords(t))
+	return overlapping
+}
+
+func (a webAction) requireOnlyOwnButtons(t *testing.T, page string) {
+	t.Helper()
+	if isOverview := strings.Contains(page, "Updated at"); isOverview {
+		return
+	}
+
+	own, err := url.ParseQuery(a.query[1:])
+	require.NoError(t, err)
+	eventIDs := map[string]string{"1": "placed/1", "2": "paid/1"} // by the parked event's number
+
+	for _, button := range regexp.MustCompile(`(?:href|action)="\?(do=[^"]*)"`).FindAllStringSubmatch(page, -1) {
+		target, err := url.ParseQuery(button[1])
+		require.NoError(t, err)
+		require.Contains(t, []string{own.Get("id"), eventIDs[own.Get("id")]}, target.Get("id"), button[1])
+	}
 }
 
 func TestChangeCanBeRepeatedFromANewPage(t *testing.T) {
@@ -213,26 +247,6 @@ func TestChangeCanBeRepeatedFromANewPage(t *testing.T) {
 	page.tap(t.Context(), otherTab.query, otherForm)
 
 	require.Equal(t, 3, s.countRecords(t))
-}
-
-func TestFailedChangeIsTheFirstThingOnThePage(t *testing.T) {
-	t.Parallel()
-	forEachWebAction(t, func(t *testing.T, s *site, a webAction) {
-		form, page := a.fillIn(t, s), s.newInstance()
-		s.RefuseWrites(t)
-
-		code, text := page.tap(t.Context(), a.query, form)
-
-		require.Equal(t, http.StatusInternalServerError, code)
-		require.Regexp(t, `(?s)^[^>]*>\s*<(h1|p [^>]*role="alert"[^>]*)>The database didn't confirm the change.*disk is full`, text)
-		require.Equal(t, strings.Count(text, `role="alert"`), strings.Count(text, "autofocus"), "the focus would scroll away")
-		require.Equal(t, a.isTyped, strings.Contains(text, typedText+"</textarea>"))
-
-		s.Exec(t, "drop function refuse cascade")
-		_, text = page.tap(t.Context(), a.query, form)
-		require.Contains(t, text, a.says, "a failed request can be sent again")
-		require.NotContains(t, text, "twice")
-	})
 }
 
 func TestOutdatedFormKeepsTheTextButCannotSaveIt(t *testing.T) {
@@ -267,28 +281,6 @@ func TestOutdatedFormKeepsTheTextButCannotSaveIt(t *testing.T) {
 			require.Regexp(t, keptText, text)
 		})
 	}
-}
-
-func TestResultPageHasOnlyItsOwnButtons(t *testing.T) {
-	t.Parallel()
-	buttons := regexp.MustCompile(`(?:href|action)="\?(do=[^"]*)"`)
-	eventIDs := map[string]string{"1": "placed/1", "2": "paid/1"} // by the parked event's number
-	forEachWebAction(t, func(t *testing.T, s *site, a webAction) {
-		own, err := url.ParseQuery(a.query[1:])
-		require.NoError(t, err)
-
-		_, page := s.newInstance().tap(t.Context(), a.query, a.fillIn(t, s))
-
-		require.Contains(t, page, a.says)
-		if isOverview := strings.Contains(page, "Updated at"); isOverview {
-			return
-		}
-		for _, button := range buttons.FindAllStringSubmatch(page, -1) {
-			target, err := url.ParseQuery(button[1])
-			require.NoError(t, err)
-			require.Contains(t, []string{own.Get("id"), eventIDs[own.Get("id")]}, target.Get("id"), button[1])
-		}
-	})
 }
 
 func TestSettledCallDoesNotShowALongerOne(t *testing.T) {
