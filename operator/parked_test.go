@@ -117,7 +117,8 @@ func TestPayloadsAreProtected(t *testing.T) {
 	for _, query := range []string{"?event=order/1", "?event=payment.capture/O-1", executed} {
 		body = serve(t, hidden, http.MethodGet, query)
 		require.Contains(t, body, "(hidden)")
-		require.NotRegexp(t, `Bergen|Kari|A4|amount|receipt`, body)
+		// A ticket begins with random capitals and digits.
+		require.NotRegexp(t, `Bergen|Kari|[^"A-Z2-7]A4|amount|receipt`, body)
 	}
 }
 
