@@ -89,7 +89,7 @@ func OpenShop(t *testing.T, d dbtest.Driver, wrap func(message.Subscriber) messa
 	t.Cleanup(func() {
 		stop()
 		running.Wait()
-		require.NoError(t, errors.Join(s.outbox.Close(), s.broker.Close()))
+		require.NoError(t, s.outbox.Shutdown())
 	})
 	await.Receive(t, router.Running())
 	return s
