@@ -37,3 +37,15 @@ func TestWriteMigrations(t *testing.T) {
 	_, err = postgres.New(t.Context(), pool, schema)
 	require.NoError(t, err)
 }
+
+func TestUpgradeWithOneConnection(t *testing.T) {
+	t.Parallel()
+	schema, pool := pgtest.Schema(t), pgtest.Pool(t, 1)
+	require.NoError(t, postgres.Migrate(t.Context(), pool, postgres.WithSchema(schema)))
+	_, err := pool.Exec(t.Context(), "comment on table "+schema+".idempotency_claim is 'watermill-idempotency, schema version 6'")
+	require.NoError(t, err)
+
+	_, err = postgres.Open(t.Context(), pool, postgres.WithSchema(schema))
+
+	require.NoError(t, err)
+}

@@ -72,5 +72,20 @@ func TestBunAppliesTheFileBesideMigrationsInGo(t *testing.T) {
 			require.Len(t, applied.Migrations, 3)
 			require.Equal(t, c.create(t).open(t).tables(t), d.tables(t))
 		})
+		t.Run(name+"/Upgrade", func(t *testing.T) {
+			t.Parallel()
+			d, dir := c.create(t), t.TempDir()
+			require.NoError(t, os.WriteFile(filepath.Join(dir, "00001_idempotency.up.sql"), d.version6(t), 0o600))
+			d.writeMigrations(t, dir)
+			migrations := migrate.NewMigrations()
+			require.NoError(t, migrations.Discover(os.DirFS(dir)))
+			migrator := migrate.NewMigrator(c.connect(t, d), migrations)
+			require.NoError(t, migrator.Init(t.Context()))
+
+			_, err := migrator.Migrate(t.Context())
+
+			require.NoError(t, err)
+			require.Equal(t, c.create(t).open(t).tables(t), d.tables(t))
+		})
 	}
 }

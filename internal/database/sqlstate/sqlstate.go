@@ -15,6 +15,7 @@ const (
 	ForeignKeyViolation   = "23503"
 	InFailedTransaction   = "25P02"
 	SerializationFailure  = "40001"
+	DeadlockDetected      = "40P01"
 	InsufficientPrivilege = "42501"
 	UndefinedFunction     = "42883"
 	UndefinedTable        = "42P01"

@@ -59,7 +59,7 @@ func TestPrivilegesForFailures(t *testing.T) {
 	db.Execute(t, "create role "+role)
 	defer func() { db.Execute(t, "reset role; drop owned by "+role+"; drop role "+role) }()
 	older := tablestest.Steps(t, migrations.Store, tables.PostgreSQL{}, db.Schema+".")[:3]
-	db.Execute(t, "create schema if not exists {schema};"+strings.ReplaceAll(strings.Join(older, ""), " concurrently", ""))
+	db.Execute(t, "create schema if not exists {schema};"+strings.Join(older, ""))
 	db.Execute(t, `grant usage on schema {schema} to `+role+`;
 		grant select, insert, delete on {schema}.idempotency_claim, {schema}.idempotency_produced_message to `+role+`;
 		grant select, insert, update, delete on {schema}.idempotency_call to `+role)

@@ -17,27 +17,44 @@ select 1;
 // timestampLayout is the usual format of a migration number that's based on the time.
 const timestampLayout = "20060102150405"
 
-// addMigration writes a migration that runs after all the existing ones, and returns its path.
-// golang-migrate, goose and bun all accept its name. It only gets a down migration if the folder has
-// others, because goose would reject a second file with the same number.
-func (f folder) addMigration(script string) (string, error) {
+// addMigrations writes migrations that run after all the existing ones, and returns their paths.
+// golang-migrate, goose and bun all accept their names. They only get down migrations if the folder
+// has others, because goose would reject a second file with the same number.
+func (f folder) addMigrations(scripts ...string) (paths []string, err error) {
 	if err := os.MkdirAll(f.dir, 0o755); err != nil { //nolint:gosec // Migrations aren't secret.
-		return "", err
+		return nil, err
 	}
 
-	stem := filepath.Join(f.dir, f.nextNumber(time.Now().UTC())+"_idempotency")
-	up := stem + ".up.sql"
-	if err := createFile(up, script); err != nil {
-		return "", err
-	}
+	// If some of the files stayed, the next run might find nothing left to write.
+	var created []string
+	defer func() {
+		if err != nil {
+			for _, path := range created {
+				err = errors.Join(err, os.Remove(path))
+			}
+		}
+	}()
 
-	if f.hasDownFiles {
-		if err := createFile(stem+".down.sql", downScript); err != nil {
-			// If the up migration stayed, the next run would find nothing left to write.
-			return "", errors.Join(err, os.Remove(up))
+	for _, script := range scripts {
+		number := f.nextNumber(time.Now().UTC())
+		f.countNumber(number)
+
+		stem := filepath.Join(f.dir, number+"_idempotency")
+		up, down := stem+".up.sql", stem+".down.sql"
+		if err := createFile(up, script); err != nil {
+			return nil, err
+		}
+		created = append(created, up)
+		paths = append(paths, up)
+
+		if f.hasDownFiles {
+			if err := createFile(down, downScript); err != nil {
+				return nil, err
+			}
+			created = append(created, down)
 		}
 	}
-	return up, nil
+	return paths, nil
 }
 
 // nextNumber returns the current time if the folder is empty or its last number is a time.

@@ -7,6 +7,19 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
+// A file can't retry a statement as [Set.Migrate] does, so it gets one longer wait. The old limit is
+// read in a string, because some SQL formatters put a space after @@.
+const (
+	limitLockWait = `-- Events queue up behind a statement that waits for a table, so it gives up after this many seconds.
+-- Apply the file again once any backup has finished, and raise the limit if your handlers take longer.
+prepare step from 'set @lock_wait_timeout = @@lock_wait_timeout';
+execute step;
+set session lock_wait_timeout = 5;
+
+`
+	restoreLockWait = "\nset session lock_wait_timeout = @lock_wait_timeout;\n"
+)
+
 // mySQLGenerator is the [generator] for MySQL, MariaDB and Vitess.
 type mySQLGenerator struct{}
 
@@ -36,7 +49,12 @@ func (mySQLGenerator) schemaScript(schema string) (schemaPrefix, script string) 
 }
 
 // stepScripts implements [generator].
-func (mySQLGenerator) stepScripts(set Set, steps []step, _ int, schemaPrefix string) []string {
+func (mySQLGenerator) stepScripts(set Set, missing, _ []step, schemaPrefix string) []fragment {
+	database := "database()"
+	if schemaPrefix != "" {
+		database = tables.Quote("'", tables.Unquote(schemaPrefix))
+	}
+
 	placeholders := tables.Placeholders{
 		// MySQL supports IF NOT EXISTS for tables, but not for the other changes. This guard turns
 		// such a statement into a string, and executes it only if the store's version is too low to
@@ -47,6 +65,16 @@ func (mySQLGenerator) stepScripts(set Set, steps []step, _ int, schemaPrefix str
 		// A guarded statement must therefore use {escapedSchema}, and can't contain single quotes.
 		"belowVersion": `set @step = if((select max(version) from {schema}idempotency_schema) >= {arg}, 'do 0',
 	'`,
+
+		// These guards look for the change itself, so that a file can be applied again after one of
+		// a step's statements has timed out. A column is named as TABLE.COLUMN.
+		"unlessColumn": `set @step = if(exists (select 1 from information_schema.columns
+		where table_schema = ` + database + ` and concat(table_name, '.', column_name) = '{arg}'), 'do 0',
+	'`,
+		"unlessIndex": `set @step = if(exists (select 1 from information_schema.statistics
+		where table_schema = ` + database + ` and index_name = '{arg}'), 'do 0',
+	'`,
+
 		"escapedSchema": strings.ReplaceAll(schemaPrefix, "'", "''"),
 		"end": `');
 prepare step from @step;
@@ -58,8 +86,13 @@ execute step`,
 	}
 
 	var scripts []string
-	for _, step := range steps {
+	for _, step := range missing {
 		scripts = append(scripts, set.renderScript(step.source+step.recordVersion, placeholders, schemaPrefix))
 	}
-	return scripts
+
+	script := strings.Join(scripts, "\n")
+	if set.isStore() {
+		script = limitLockWait + script + restoreLockWait
+	}
+	return []fragment{{sql: script}}
 }

@@ -40,10 +40,14 @@ const catalogQuery = `select quote_ident(n.name) || '.', to_regnamespace(quote_i
 		from (select $1::text as name) n
 		left join pg_class c on c.relnamespace = to_regnamespace(quote_ident(n.name)) and c.relname = $2`
 
-// selectInvalidIndex finds [catalogState.invalidIndex] for the table c. idempotency_claim_age is
-// the only index that a step builds concurrently.
+// concurrentIndexes lists the indexes that steps build concurrently. They all belong to the store.
+const concurrentIndexes = `'idempotency_claim_age', 'idempotency_claim_history', 'idempotency_change_history',
+					'idempotency_call_history', 'idempotency_call_age'`
+
+// selectInvalidIndex finds [catalogState.invalidIndex] for the set whose main table is c.
 const selectInvalidIndex = `select format('%I.%I', n.name, i.relname) from pg_index x join pg_class i on i.oid = x.indexrelid
-				where x.indrelid = c.oid and not x.indisvalid and i.relname = 'idempotency_claim_age' and pg_has_role(c.relowner, 'usage')`
+				where c.relname = '` + claimTable + `' and i.relnamespace = c.relnamespace and not x.indisvalid
+					and pg_has_role(i.relowner, 'usage') and i.relname in (` + concurrentIndexes + `) limit 1`
 
 // readCatalog returns the state of a set's tables without locking them.
 func readCatalog(ctx context.Context, db queryer, schema string, set Set) (catalogState, error) {

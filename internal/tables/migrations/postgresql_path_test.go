@@ -41,7 +41,7 @@ func TestSearchPath(t *testing.T) {
 		t.Run(name, test)
 	}
 	const odd = `"My, ""o'dd"" Shop"`
-	inPublic := strings.ReplaceAll(strings.Join(tablestest.Steps(t, migrations.Store, tables.PostgreSQL{}, "public."), ""), " concurrently", "")
+	inPublic := strings.Join(tablestest.Steps(t, migrations.Store, tables.PostgreSQL{}, "public."), "")
 
 	for name, test := range map[string]struct{ before, path, role, appears, want string }{
 		"CreatesTheSchema":       {"", "shop", "none", "shop", "shop"},

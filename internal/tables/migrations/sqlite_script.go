@@ -2,6 +2,22 @@ package migrations
 
 import "fmt"
 
+// addColumnUnlessExists is the template that replaces a match of [addColumnOnSQLite] in a generated
+// file. SQLite has no conditional ALTER TABLE, but documents this way to make the same change; see
+// https://www.sqlite.org/lang_altertable.html#otheralter. Other connections notice the column
+// because of the table that comes and goes.
+//
+// The SELECT is there for [folder.hasStep].
+const addColumnUnlessExists = `select 'unless it has been done: alter table $1 add column $2 $3';
+pragma writable_schema = on;
+update main.sqlite_master
+set sql = substr(sql, 1, instr(lower(sql), 'primary key') - 1) || '$2 $3, ' || substr(sql, instr(lower(sql), 'primary key'))
+where type = 'table' and name = '$1' and not exists (select 1 from pragma_table_info('$1', 'main') where name = '$2');
+pragma writable_schema = reset;
+create table main.idempotency_schema_changed (id integer);
+drop table main.idempotency_schema_changed;
+`
+
 // sqliteGenerator is the [generator] for SQLite.
 type sqliteGenerator struct{}
 
@@ -20,6 +36,10 @@ func (sqliteGenerator) schemaScript(string) (schemaPrefix, script string) {
 }
 
 // stepScripts implements [generator].
-func (sqliteGenerator) stepScripts(_ Set, steps []step, _ int, schemaPrefix string) []string {
-	return renderStepsAfter(0, steps, schemaPrefix)
+func (sqliteGenerator) stepScripts(_ Set, missing, _ []step, schemaPrefix string) []fragment {
+	var fragments []fragment
+	for _, script := range renderStepsAfter(0, missing, schemaPrefix) {
+		fragments = append(fragments, fragment{sql: addColumnOnSQLite.ReplaceAllString(script, addColumnUnlessExists)})
+	}
+	return fragments
 }

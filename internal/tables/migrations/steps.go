@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,9 +20,10 @@ const versionComment = "watermill-idempotency, schema version %d"
 // fills in differently.
 var migratePlaceholders = tables.Placeholders{
 	// If a statement would fail or block on up-to-date tables, its step wraps it in a guard, from
-	// {unlessIndex} or {belowVersion} to {end}. Migrate checks the version before it runs a step,
-	// so its guards are empty.
+	// {unlessIndex}, {unlessColumn} or {belowVersion} to {end}. Migrate checks the version before it
+	// runs a step, so its guards are empty.
 	"unlessIndex":  "",
+	"unlessColumn": "",
 	"belowVersion": "",
 	"end":          "",
 
@@ -35,6 +37,16 @@ var migratePlaceholders = tables.Placeholders{
 	// version of existing tables.
 	"firstVersion": fmt.Sprintf("comment on table {schema}%s is '"+versionComment+"';", claimTable, 1),
 }
+
+// livePlaceholders holds the values for tables that may be in use. On PostgreSQL, a step that has
+// one of them runs outside a transaction. [Set.placeholders] has the values for new tables.
+var livePlaceholders = tables.Placeholders{
+	"concurrently": "concurrently ",
+	"mayCommit":    "true",
+}
+
+// semicolonInBlock matches a semicolon at the end of a line, if the next line is indented.
+var semicolonInBlock = regexp.MustCompile(`;(\n+\t+)`)
 
 // step is one SQL file of a [Set].
 type step struct {
@@ -52,16 +64,16 @@ type step struct {
 	// remains to be filled in.
 	forLiveTables string
 
-	// forNewTables is like forLiveTables, except that it never builds indexes concurrently, so it
-	// can run in a transaction.
+	// forNewTables is like forLiveTables, except that it can always run in a transaction.
 	forNewTables string
 }
 
-func (s step) buildsIndexConcurrently() bool {
+func (s step) runsOutsideTransaction() bool {
 	return s.forLiveTables != s.forNewTables
 }
 
-// Steps returns the SQL that [Set.Migrate] executes for each step. schemaPrefix may be empty.
+// Steps returns the SQL that [Set.Migrate] executes for each step when it creates the tables.
+// schemaPrefix may be empty.
 func (s Set) Steps(dialect tables.Dialect, schemaPrefix string) ([]string, error) {
 	steps, err := s.readSteps(dialect)
 	if err != nil {
@@ -140,6 +152,9 @@ func (s Set) readStep(dialect tables.Dialect, file stepFile, previousVersion int
 	// endings.
 	source := strings.ReplaceAll(string(content), "\r\n", "\n")
 
+	// Some tools split there too, so the semicolons inside a block move to the start of a line.
+	source = semicolonInBlock.ReplaceAllString(source, "$1; ")
+
 	// This statement is generated so that the author of a step can't forget it.
 	var recordVersion string
 	if previousVersion > 0 {
@@ -148,8 +163,8 @@ func (s Set) readStep(dialect tables.Dialect, file stepFile, previousVersion int
 	template := source + recordVersion
 
 	// The set's placeholders go first, because they can appear inside a guard's argument.
-	liveTemplate := s.expandStep(template, "concurrently ")
-	newTemplate := s.expandStep(template, "")
+	liveTemplate := s.placeholders().Expand(livePlaceholders.Expand(template))
+	newTemplate := s.placeholders().Expand(template)
 
 	// Both variants have the same placeholders, so it's enough for Fill to check one.
 	forLiveTables, err := migratePlaceholders.Fill(liveTemplate)
@@ -166,27 +181,26 @@ func (s Set) readStep(dialect tables.Dialect, file stepFile, previousVersion int
 	}, nil
 }
 
-// expandStep fills in the set's own placeholders, using the given SQL for {concurrently}.
-func (s Set) expandStep(template, concurrently string) string {
-	placeholders := s.placeholders()
-	placeholders["concurrently"] = concurrently
-	return placeholders.Expand(template)
-}
-
 func stepVersionError(filePath string) error {
 	return fmt.Errorf("migration %s doesn't have a unique version number; "+
 		"start its file name with the next unused number", filePath)
 }
 
-// renderStepsAfter returns executable SQL for each step that is newer than version.
+// renderStepsAfter returns executable SQL for each step that is newer than version. Only PostgreSQL
+// needs other SQL for live tables.
 func renderStepsAfter(version int, steps []step, schemaPrefix string) []string {
 	var scripts []string
 	for _, step := range steps {
 		if step.version > version {
-			scripts = append(scripts, tables.In(schemaPrefix)(step.forLiveTables))
+			scripts = append(scripts, tables.In(schemaPrefix)(step.forNewTables))
 		}
 	}
 	return scripts
+}
+
+// splitStatements returns a script's statements, without their semicolons.
+func splitStatements(script string) []string {
+	return strings.Split(strings.TrimSuffix(strings.TrimSpace(script), ";"), ";\n")
 }
 
 func latestVersion(steps []step) int {

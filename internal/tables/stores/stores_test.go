@@ -25,7 +25,7 @@ func TestOpen(t *testing.T) {
 		says     string
 	}{
 		"NoTables":       {change: "drop table {schema}.idempotency_claim", says: "idempotency_claim does not exist"},
-		"OldTables":      {change: "comment on table {schema}.idempotency_claim is 'watermill-idempotency, schema version 1'", says: "version 1 and need upgrading to version 6"},
+		"OldTables":      {change: "comment on table {schema}.idempotency_claim is 'watermill-idempotency, schema version 1'", says: "version 1 and need upgrading to version 8"},
 		"NoPrimaryKey":   {change: "alter table {schema}.idempotency_claim drop constraint idempotency_claim_pkey", says: "ON CONFLICT"},
 		"MissingTable":   {change: "drop table {schema}.idempotency_produced_message", says: "idempotency_produced_message"},
 		"MissingColumn":  {change: "alter table {schema}.idempotency_claim drop column topic", says: "topic"},

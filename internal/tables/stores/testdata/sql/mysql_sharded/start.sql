@@ -16,7 +16,7 @@ select coalesce(max(version), 0) from `shop`.idempotency_schema limit 1;
 select 1 from `shop`.idempotency_claim limit 1;
 
 -- Migrate
-set session lock_wait_timeout = 1;
+set session lock_wait_timeout = 1 /*M! , max_statement_time = 0 */;
 
 -- Migrate
 -- These are MySQL's tables with the column shard_key, which takes the vindex of your own tables. An event ID ends with its shard key,
@@ -101,36 +101,37 @@ create table if not exists `shop`.idempotency_change (
 update `shop`.idempotency_schema set version = 6 where shard_key = '0' and version = 5;
 
 -- Migrate
--- Ordering keys are null for events that have none.
-alter table `shop`.idempotency_claim add column ordering_key varbinary(255);
+-- Ordering keys are null for events that have none. With the algorithm named, the server fails rather than copy a table.
+alter table `shop`.idempotency_claim add column ordering_key varbinary(255), algorithm = instant;
 
 -- Migrate
-alter table `shop`.idempotency_failure add column ordering_key varbinary(255);
+alter table `shop`.idempotency_failure add column ordering_key varbinary(255), algorithm = instant;
 
 -- Migrate
-alter table `shop`.idempotency_change add column ordering_key varbinary(255);
+alter table `shop`.idempotency_change add column ordering_key varbinary(255), algorithm = instant;
 
 -- Migrate
 -- These describe the event that made the call, until its retention period ends.
 alter table `shop`.idempotency_call
-	add column subscriber_id varbinary(255), add column event_id varbinary(1790), add column ordering_key varbinary(255);
+	add column subscriber_id varbinary(255), add column event_id varbinary(1790), add column ordering_key varbinary(255), algorithm = instant;
 
 -- Migrate
 update `shop`.idempotency_schema set version = 7 where shard_key = '0' and version = 6;
 
 -- Migrate
 -- For the history of an ordering key. Failures need no index, since there are at most 1,000 for each subscriber.
-create index idempotency_claim_history on `shop`.idempotency_claim (ordering_key, claimed_at);
+-- With the lock named, the server fails rather than block events during a build.
+create index idempotency_claim_history on `shop`.idempotency_claim (ordering_key, claimed_at) algorithm = inplace lock = none;
 
 -- Migrate
-create index idempotency_change_history on `shop`.idempotency_change (ordering_key, changed_at);
+create index idempotency_change_history on `shop`.idempotency_change (ordering_key, changed_at) algorithm = inplace lock = none;
 
 -- Migrate
-create index idempotency_call_history on `shop`.idempotency_call (ordering_key, begun_at);
+create index idempotency_call_history on `shop`.idempotency_call (ordering_key, begun_at) algorithm = inplace lock = none;
 
 -- Migrate
 -- For Purge.
-create index idempotency_call_age on `shop`.idempotency_call (subscriber_id, begun_at);
+create index idempotency_call_age on `shop`.idempotency_call (subscriber_id, begun_at) algorithm = inplace lock = none;
 
 -- Migrate
 update `shop`.idempotency_schema set version = 8 where shard_key = '0' and version = 7;
@@ -164,15 +165,15 @@ commit;
 
 -- Open
 explain 
-	select concat(c.claimed_at), c.topic, c.fingerprint, c.ordering_key, p.uuid, p.metadata, p.payload, 0
+	select concat(c.claimed_at), c.topic, c.fingerprint, p.uuid, p.metadata, p.payload, 0
 	from `shop`.idempotency_claim c
 	left join `shop`.idempotency_produced_message p force index (primary) on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 	and p.shard_key = c.shard_key where c.shard_key = _binary'0' and c.subscriber_id = _binary'' and c.event_id = _binary'' limit 1000000;
 
 -- Open
 explain 
-	insert into `shop`.idempotency_claim (shard_key, subscriber_id, event_id, topic, fingerprint, ordering_key, claimed_at)
-	values (_binary'0', _binary'', _binary'', _binary'', null, null, cast(19700101 as datetime(6)) + interval last_insert_id(
+	insert into `shop`.idempotency_claim (shard_key, subscriber_id, event_id, topic, fingerprint, claimed_at)
+	values (_binary'0', _binary'', _binary'', _binary'', null, cast(19700101 as datetime(6)) + interval last_insert_id(
 	4 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
 	) div 4 microsecond);
 

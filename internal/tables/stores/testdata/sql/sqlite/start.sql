@@ -95,6 +95,9 @@ create index if not exists main.idempotency_change_age on idempotency_change (su
 insert or ignore into main.idempotency_schema values (6);
 
 -- Migrate
+select 1 from pragma_table_info(?, 'main') where name = ?;
+
+-- Migrate
 -- Ordering keys are null for events that have none.
 alter table main.idempotency_claim add column ordering_key blob;
 alter table main.idempotency_failure add column ordering_key blob;
@@ -131,13 +134,13 @@ select max(version) from main.idempotency_parked_version;
 select file from pragma_database_list where name = 'main';
 
 -- Open
-explain select c.claimed_at, c.topic, cast(c.fingerprint as blob), cast(c.ordering_key as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
+explain select c.claimed_at, c.topic, cast(c.fingerprint as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
 	from main.idempotency_claim c
 	left join main.idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 	where c.subscriber_id = $1 and c.event_id = $2 order by p.position;
 
 -- Open
-explain insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, ordering_key) values ($1, $2, $3, $4, $5)
+explain insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
 	on conflict (subscriber_id, event_id) do nothing returning claimed_at, false;
 
 -- Open
