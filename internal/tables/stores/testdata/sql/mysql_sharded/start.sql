@@ -139,6 +139,9 @@ update `shop`.idempotency_schema set version = 8 where shard_key = '0' and versi
 -- Migrate
 select concat('`', replace(table_schema, '`', '``'), '`') from information_schema.tables where table_name = 'idempotency_claim' order by table_schema <> database(), table_schema limit 100;
 
+-- Migrate older tables
+show global variables like 'wsrep_on';
+
 -- Open
 select identity, @@read_only, @@innodb_read_only, @@autocommit, @@log_bin and @@sync_binlog <> 1,
 	@@innodb_flush_log_at_trx_commit, @@max_allowed_packet

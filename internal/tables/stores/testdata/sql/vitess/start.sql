@@ -219,6 +219,9 @@ create table if not exists `shop`.idempotency_parked (
 	key idempotency_parked_group (name, state, error_group, due_at)
 ) engine = InnoDB, row_format = dynamic;
 
+-- Migrate older tables
+show global variables like 'wsrep_on';
+
 -- Open
 select identity, @@read_only, @@innodb_read_only, @@autocommit, @@log_bin and @@sync_binlog <> 1,
 	@@innodb_flush_log_at_trx_commit, @@max_allowed_packet
