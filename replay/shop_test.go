@@ -147,7 +147,9 @@ func (s *shop) receive(n int) {
 }
 
 func newOrder(id string, o order) *message.Message {
-	return message.NewMessage(id, fmt.Appendf(nil, `{"Customer":%d,"Cents":%d}`, o.Customer, o.Cents))
+	msg := message.NewMessage(id, fmt.Appendf(nil, `{"Customer":%d,"Cents":%d}`, o.Customer, o.Cents))
+	msg.Metadata.Set("customer", fmt.Sprint(o.Customer))
+	return msg
 }
 
 // deliver runs the service until it has acked the messages.
