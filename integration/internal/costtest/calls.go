@@ -15,7 +15,7 @@ func (m *Meter) LongCallPurge(t *testing.T, calls int) {
 	t.Helper()
 	// Insert makes at most 40,000 rows. Every fourth call has another name, and is kept.
 	for from := 0; from < calls; from += 40_000 {
-		m.Insert(t, "idempotency_call", "case i % 4 when 0 then 'email' else 'capture' end, i, '1', '1', "+m.Ago+", 1, '', "+m.Ago, from, min(from+40_000, calls))
+		m.Insert(t, m.callTable(), "case i % 4 when 0 then 'email' else 'capture' end, i, '1', '1', "+m.Ago+", 1, '', "+m.Ago, from, min(from+40_000, calls))
 	}
 	key := tables.Choose(m.Dialect, "key", "call_key", "key")
 	m.Load(t, "update {schema}.idempotency_call set answer = null where name = 'capture' and "+key+" = '1'")

@@ -20,7 +20,7 @@ func (m *Meter) outboxFailure(t *testing.T, catalogue int) {
 
 	const name = "idempotency_outbox"
 	ctx := t.Context()
-	m.Insert(t, "idempotency_change", "i, '', '', "+m.Ago+", 'ann', 'retry', ''", 0, catalogue+5000)
+	m.Insert(t, "idempotency_change", "i, '', '', "+m.Ago+", 'ann', 'retry', '', null", 0, catalogue+5000)
 	first, err := m.parts.Outboxes.Message(ctx, name, outboxes.FirstMessage, outboxes.NoContent)
 	require.NoError(t, err)
 

@@ -58,8 +58,25 @@ func (m *Meter) Outboxes(t *testing.T) {
 	all = slices.DeleteFunc(all, func(s idempotency.OutboxStats) bool { return s.Name != name })
 	require.EqualValues(t, messages, all[0].Messages, "the estimate is wrong")
 
+	m.scanForKey(t, messages, catalogue)
 	m.discardTopic(t, messages, catalogue)
 	m.outboxFailure(t, catalogue)
+}
+
+// scanForKey checks that a scan reads a row twice, for the end of its batch and for its content.
+func (m *Meter) scanForKey(t *testing.T, backlog, catalogue int) {
+	t.Helper()
+	require.NoError(t, m.parts.Audit.SaveKeyName(t.Context(), "order_id"))
+
+	var scans []outboxes.KeyScan
+	m.checkReads(t, []Operation{{"ScanForKey", 2*backlog + catalogue, func() (err error) {
+		scans, err = m.parts.Outboxes.ScanForKey(t.Context(), "4711", 10)
+		return err
+	}}})
+
+	i := slices.IndexFunc(scans, func(scan outboxes.KeyScan) bool { return scan.Table == "idempotency_outbox" })
+	require.NoError(t, scans[i].Err)
+	require.Positive(t, scans[i].Scanned)
 }
 
 // discardTopic checks that each pass over the backlog reads a row twice, for its size and its

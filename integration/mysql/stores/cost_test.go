@@ -49,6 +49,10 @@ func TestCost(t *testing.T) {
 		t.Parallel()
 		costtest.NewHandler(t, func(t *testing.T) *costtest.Meter { return meterMySQL(t, options) })
 	})
+	t.Run("History", func(t *testing.T) {
+		t.Parallel()
+		costtest.History(t, func(t *testing.T) *costtest.Meter { return meterMySQL(t, options) })
+	})
 	t.Run("Parking", func(t *testing.T) {
 		t.Parallel()
 		parkingtest.Cost(t, meterMySQL(t, options))

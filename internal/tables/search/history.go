@@ -62,10 +62,10 @@ func (s *Searcher) NthNewest(ctx context.Context, orderingKey string, before tim
 
 	args := []any{tables.KeyArg(orderingKey), s.upperBound(before), n}
 	err := errors.Join(
-		s.readShards(ctx, s.history.nthClaim, args, scan),
-		s.readShards(ctx, s.history.nthCall, args, scan),
+		s.readShards(ctx, s.History.nthClaim, args, scan),
+		s.readShards(ctx, s.History.nthCall, args, scan),
 	)
-	if changesErr := s.readShards(ctx, s.history.nthChange, args, scan); !audit.IsDenied(changesErr) {
+	if changesErr := s.readShards(ctx, s.History.nthChange, args, scan); !audit.IsDenied(changesErr) {
 		err = errors.Join(err, changesErr)
 	}
 	return latest, tables.WrapError("page through an ordering key's history", err)
@@ -81,9 +81,9 @@ func (s *Searcher) Past(ctx context.Context, orderingKey string, period Period) 
 	args := []any{tables.KeyArg(orderingKey), from, s.upperBound(period.Before)}
 
 	var past Past
-	claimsErr := s.readShards(ctx, s.history.claims, args, appendTo(&past.Claims, scanKeyClaim))
-	callsErr := s.readShards(ctx, s.history.calls, args, appendTo(&past.Calls, scanKeyCall))
-	changesErr := s.readShards(ctx, s.history.changes, args, appendTo(&past.Changes, audit.ScanChange))
+	claimsErr := s.readShards(ctx, s.History.claims, args, appendTo(&past.Claims, scanKeyClaim))
+	callsErr := s.readShards(ctx, s.History.calls, args, appendTo(&past.Calls, scanKeyCall))
+	changesErr := s.readShards(ctx, s.History.changes, args, appendTo(&past.Changes, audit.ScanChange))
 	if audit.IsDenied(changesErr) {
 		past.IsAuditDenied, changesErr = true, nil
 	}
@@ -97,9 +97,9 @@ func (s *Searcher) Open(ctx context.Context, orderingKey string, limit int) (Ope
 
 	var open Open
 	err := errors.Join(
-		s.readShards(ctx, s.history.failures, args, appendTo(&open.Failures, scanKeyFailure)),
-		s.readShards(ctx, s.history.openCalls, args, appendTo(&open.Calls, scanKeyCall)),
-		s.readShards(ctx, s.history.unpublished, args, appendTo(&open.Unpublished, scanKeyUnpublished)),
+		s.readShards(ctx, s.History.failures, args, appendTo(&open.Failures, scanKeyFailure)),
+		s.readShards(ctx, s.History.openCalls, args, appendTo(&open.Calls, scanKeyCall)),
+		s.readShards(ctx, s.History.unpublished, args, appendTo(&open.Unpublished, scanKeyUnpublished)),
 	)
 	return open, tables.WrapError("read an ordering key's history", err)
 }

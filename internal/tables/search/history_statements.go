@@ -2,9 +2,9 @@ package search
 
 import "github.com/watermill-idempotency/idempotency/internal/tables"
 
-// historyStatements read the rows of the ordering key $1. Each one needs a budget in
+// HistoryStatements read the rows of the ordering key $1. Each one needs a budget in
 // integration/internal/costtest. On MySQL, they take their timeout as an extra, final argument.
-type historyStatements struct {
+type HistoryStatements struct {
 	// These take a time and a row count. They skip that many rows before the time, and return the time
 	// of the next row, if there is one.
 	nthClaim  string
@@ -23,7 +23,7 @@ type historyStatements struct {
 	unpublished string
 }
 
-// The dialects of [historyStatements] differ in these placeholders:
+// The dialects of [HistoryStatements] differ in these placeholders:
 //
 //	{select $n}      starts the query, whose timeout is argument n
 //	{time col}       selects a time for tables.Timestamp
@@ -72,7 +72,7 @@ var (
 	}
 )
 
-func buildHistoryStatements(fill tables.Filler) historyStatements {
+func buildHistoryStatements(fill tables.Filler) HistoryStatements {
 	const callColumns = `name, {callKey}, subscriber_id, event_id, {time begun_at}, answer is not null, answer is null and held_until > {now}`
 
 	fromIndex := func(table string) string {
@@ -93,7 +93,7 @@ func buildHistoryStatements(fill tables.Filler) historyStatements {
 		return `(select ` + column + ` from {schema}idempotency_claim c where c.subscriber_id = ` + alias + `.subscriber_id and c.event_id = ` + alias + `.event_id)`
 	}
 
-	return historyStatements{
+	return HistoryStatements{
 		nthClaim:  nth("idempotency_claim", "claimed_at"),
 		nthCall:   nth("idempotency_call", "begun_at"),
 		nthChange: nth("idempotency_change", "changed_at"),

@@ -19,3 +19,15 @@ func TestCostOfNewHandler(t *testing.T) {
 		costtest.NewHandler(t, meterSQLite)
 	})
 }
+
+func TestCostOfHistory(t *testing.T) {
+	t.Parallel()
+	t.Run("PostgreSQL", func(t *testing.T) {
+		t.Parallel()
+		costtest.History(t, meterPostgreSQL)
+	})
+	t.Run("SQLite", func(t *testing.T) {
+		t.Parallel()
+		costtest.History(t, meterSQLite)
+	})
+}

@@ -50,3 +50,19 @@ select changed_by, concat(changed_at) from `shop`.idempotency_change
 -- SelectTopic
 /*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), envelope, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)
 	from `shop`.idempotency_outbox where id > 0 and id <= 7 order by id limit 1000000;
+
+-- ScanForKey
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id from `shop`.idempotency_outbox force index (primary) where id > 0 order by id limit 1 offset 4999;
+
+-- ScanForKey
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), case when length(envelope) > 1048576 then substr(envelope, 1, 262144) else envelope end,
+	case when length(envelope) > 1048576 then substr(envelope, length(envelope) - 262144 + 1) end, coalesce(length(envelope), 0)
+	from `shop`.idempotency_outbox where id > 0 and id <= 9223372036854775807 and instr(envelope, _binary'"4711"') > 0 order by id limit 1000000;
+
+-- ScanForKey
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id from `shop`.idempotency_outbox_aside force index (primary) where id > 0 order by id limit 1 offset 4999;
+
+-- ScanForKey
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), case when length(envelope) > 1048576 then substr(envelope, 1, 262144) else envelope end,
+	case when length(envelope) > 1048576 then substr(envelope, length(envelope) - 262144 + 1) end, coalesce(length(envelope), 0)
+	from `shop`.idempotency_outbox_aside where id > 0 and id <= 9223372036854775807 and instr(envelope, _binary'"4711"') > 0 order by id limit 1000000;

@@ -80,3 +80,19 @@ select changed_by, to_json(changed_at) from shop.idempotency_change
 -- SelectTopic
 select "offset", to_json(created_at at time zone current_setting('TimeZone')), payload, hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0)
 	from shop.idempotency_outbox where "offset" > $1 and "offset" <= $2 order by 1;
+
+-- ScanForKey
+select "offset" from shop.idempotency_outbox where "offset" > $1 order by 1 limit 1 offset $2;
+
+-- ScanForKey
+select "offset", to_json(created_at at time zone current_setting('TimeZone')), hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0), case when length(payload) > 1048576 then substr(payload, 1, 262144) else payload end,
+	case when length(payload) > 1048576 then substr(payload, length(payload) - 262144 + 1) end, coalesce(length(payload), 0)
+	from shop.idempotency_outbox where "offset" > $1 and "offset" <= $2 and position($3::bytea in payload) > 0 order by 1;
+
+-- ScanForKey
+select id from shop.idempotency_outbox_aside where id > $1 order by 1 limit 1 offset $2;
+
+-- ScanForKey
+select id, to_json(created_at), hashtextextended(concat(id, '/', extract(epoch from created_at)), 0), case when length(envelope) > 1048576 then substr(envelope, 1, 262144) else envelope end,
+	case when length(envelope) > 1048576 then substr(envelope, length(envelope) - 262144 + 1) end, coalesce(length(envelope), 0)
+	from shop.idempotency_outbox_aside where id > $1 and id <= $2 and position($3::bytea in envelope) > 0 order by 1;

@@ -34,3 +34,19 @@ select changed_by, changed_at from main.idempotency_change
 
 -- SelectTopic
 select id, created_at, envelope, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0) from main.idempotency_outbox where id > $1 and id <= $2 order by id;
+
+-- ScanForKey
+select id from main.idempotency_outbox where id > $1 order by id limit 1 offset $2;
+
+-- ScanForKey
+select id, created_at, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0), case when length(envelope) > 1048576 and typeof(envelope) = 'blob' then substr(envelope, 1, 262144) else envelope end,
+	case when length(envelope) > 1048576 and typeof(envelope) = 'blob' then substr(envelope, length(envelope) - 262144 + 1) end, coalesce(length(envelope), 0)
+	from main.idempotency_outbox where id > $1 and id <= $2 and instr(cast(envelope as blob), $3) > 0 order by id;
+
+-- ScanForKey
+select id from main.idempotency_outbox_aside where id > $1 order by id limit 1 offset $2;
+
+-- ScanForKey
+select id, created_at, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0), case when length(envelope) > 1048576 and typeof(envelope) = 'blob' then substr(envelope, 1, 262144) else envelope end,
+	case when length(envelope) > 1048576 and typeof(envelope) = 'blob' then substr(envelope, length(envelope) - 262144 + 1) end, coalesce(length(envelope), 0)
+	from main.idempotency_outbox_aside where id > $1 and id <= $2 and instr(cast(envelope as blob), $3) > 0 order by id;
