@@ -42,13 +42,18 @@ func OpenShop(t *testing.T, db *sql.DB, customerType string) Shop {
 // Deliver runs the handler for one message, without retries.
 func (s Shop) Deliver(t *testing.T, eventID, customer string, handler message.HandlerFunc, opts ...idempotency.Option) ([]*message.Message, error) {
 	t.Helper()
-	opts = append(opts, idempotency.WithSubscriberID("shipping"), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}))
-	idem, err := idempotency.New(s.Store, append([]idempotency.Option{idempotency.WithSubscriberPrefix("")}, opts...)...)
-	require.NoError(t, err)
 	msg := message.NewMessage(eventID, nil)
 	msg.Metadata.Set("customer_id", customer)
 	defer msg.Nack()
-	return idem.Middleware(handler)(msg)
+	return s.middleware(t, opts...).Middleware(handler)(msg)
+}
+
+func (s Shop) middleware(t *testing.T, opts ...idempotency.Option) *idempotency.Middleware {
+	t.Helper()
+	opts = append(opts, idempotency.WithSubscriberID("shipping"), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(s.Store, append([]idempotency.Option{idempotency.WithSubscriberPrefix("")}, opts...)...)
+	require.NoError(t, err)
+	return idem
 }
 
 // Process delivers a message to [Shop.CreateLabel], and returns the UUID of the produced message.
