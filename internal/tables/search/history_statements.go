@@ -75,13 +75,16 @@ var (
 func buildHistoryStatements(fill tables.Filler) HistoryStatements {
 	const callColumns = `name, {callKey}, subscriber_id, event_id, {time begun_at}, answer is not null, answer is null and held_until > {now}`
 
+	// Only the first page has calls without a response, so they don't count toward any page.
+	const isAnswered = ` and answer is not null`
+
 	fromIndex := func(table string) string {
 		return `
 			from {schema}` + table + ` {useIndex ` + table + `_history} where ordering_key = $1 and `
 	}
-	nth := func(table, time string) string {
+	nth := func(table, time, condition string) string {
 		return fill(`{select $4} {time ` + time + `}` + fromIndex(table) +
-			time + ` < {timeArg $2} order by ` + time + ` desc limit 1 offset $3`)
+			time + ` < {timeArg $2}` + condition + ` order by ` + time + ` desc limit 1 offset $3`)
 	}
 	inPeriod := func(columns, table, time, condition string) string {
 		return fill(`{select $4} ` + columns + fromIndex(table) +
@@ -94,12 +97,12 @@ func buildHistoryStatements(fill tables.Filler) HistoryStatements {
 	}
 
 	return HistoryStatements{
-		nthClaim:  nth("idempotency_claim", "claimed_at"),
-		nthCall:   nth("idempotency_call", "begun_at"),
-		nthChange: nth("idempotency_change", "changed_at"),
+		nthClaim:  nth("idempotency_claim", "claimed_at", ""),
+		nthCall:   nth("idempotency_call", "begun_at", isAnswered),
+		nthChange: nth("idempotency_change", "changed_at", ""),
 
 		claims:  inPeriod(`subscriber_id, event_id, topic, {time claimed_at}`, "idempotency_claim", "claimed_at", ""),
-		calls:   inPeriod(callColumns, "idempotency_call", "begun_at", " and answer is not null"),
+		calls:   inPeriod(callColumns, "idempotency_call", "begun_at", isAnswered),
 		changes: inPeriod(`subscriber_id, event_id, position, changed_by, action, {time changed_at}`, "idempotency_change", "changed_at", ""),
 
 		// A failure whose event has a claim is settled, unless it's a conflict.

@@ -45,7 +45,7 @@
 
 -- search.HistoryStatements.nthCall
 /*M! set statement max_statement_time = $4e-3 for */ select /*+ max_execution_time($4) */ concat(begun_at)
-	from `shop`.idempotency_call force index (idempotency_call_history) where ordering_key = $1 and begun_at < cast($2 as datetime(6)) order by begun_at desc limit 1 offset $3;
+	from `shop`.idempotency_call force index (idempotency_call_history) where ordering_key = $1 and begun_at < cast($2 as datetime(6)) and answer is not null order by begun_at desc limit 1 offset $3;
 
 -- search.HistoryStatements.nthChange
 /*M! set statement max_statement_time = $4e-3 for */ select /*+ max_execution_time($4) */ concat(changed_at)

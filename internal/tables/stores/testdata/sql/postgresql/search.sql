@@ -61,7 +61,7 @@ select to_json(claimed_at)
 
 -- search.HistoryStatements.nthCall
 select to_json(begun_at)
-	from shop.idempotency_call  where ordering_key = $1 and begun_at < $2 order by begun_at desc limit 1 offset $3;
+	from shop.idempotency_call  where ordering_key = $1 and begun_at < $2 and answer is not null order by begun_at desc limit 1 offset $3;
 
 -- search.HistoryStatements.nthChange
 select to_json(changed_at)

@@ -56,7 +56,7 @@ select claimed_at
 
 -- search.HistoryStatements.nthCall
 select begun_at
-	from main.idempotency_call indexed by idempotency_call_history where ordering_key = $1 and begun_at < $2 order by begun_at desc limit 1 offset $3;
+	from main.idempotency_call indexed by idempotency_call_history where ordering_key = $1 and begun_at < $2 and answer is not null order by begun_at desc limit 1 offset $3;
 
 -- search.HistoryStatements.nthChange
 select changed_at
