@@ -43,7 +43,12 @@ func (r *historyReader) describeNames() string {
 
 // notFoundText explains a history without steps.
 func (r *historyReader) notFoundText() string {
-	if len(r.names) == 0 {
+	switch {
+	case len(r.missing) > 0:
+		return "Some data couldn't be read, so this may be an ordering key whose steps weren't found."
+	case !r.History.Before.IsZero():
+		return "No step of this ordering key is recorded before " + display.ExactTime(r.History.Before) + "."
+	case len(r.names) == 0:
 		return "To search by ordering key, such as an order's number, use WithOrderingKey in the service."
 	}
 	if !r.History.Before.IsZero() {
