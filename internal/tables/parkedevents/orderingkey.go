@@ -1,6 +1,7 @@
 package parkedevents
 
 import (
+	"bytes"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -21,6 +22,7 @@ func (t *Table) ListQueues(ctx context.Context, key string, limit int) (events [
 		for _, name := range names {
 			where := listFilter{limit: limit, index: "{useIndex line}"}
 			where.and("line = ?", hashQueue(name.Name, key, ""))
+			where.andLacksOtherKey(key)
 
 			queue, err := t.readSummaries(ctx, conn, where, "place")
 			events = append(events, queue...)
@@ -35,19 +37,30 @@ func (t *Table) ListQueues(ctx context.Context, key string, limit int) (events [
 
 // ListOutsideQueues implements [parked.Operator].
 func (t *Table) ListOutsideQueues(ctx context.Context, key string, limit int) (events []parked.Summary, err error) {
-	// Marshaling bytes can't fail. Without its braces, the result is part of every such event's notes.
-	notes, _ := json.Marshal(parked.Notes{OrderingKey: []byte(tables.StoredKey(key))})
-	field := slices.Clip(notes[1 : len(notes)-1])
-
 	where := listFilter{limit: limit}
 	where.and("line is null or not {bytesEqual event_key} or event_key is null", []byte(key))
-	where.and("{bytesContain context} or {bytesEqual event_key}", field, []byte(key))
+	where.and("{bytesContain context} or {bytesEqual event_key}", keyField(key), []byte(key))
+	where.andLacksOtherKey(key)
 
 	err = t.readForOperator(ctx, func(conn tables.Conn) (err error) {
 		events, err = t.readSummaries(ctx, conn, where, "case when "+isHead+" then 0 else 1 end, id")
 		return err
 	})
 	return events, err
+}
+
+// andLacksOtherKey leaves out the events whose notes have another ordering key. If parking orders events
+// by customer, those of customer 42 don't belong to order 42.
+func (f *listFilter) andLacksOtherKey(key string) {
+	field := keyField(key)
+	name, _, _ := bytes.Cut(field, []byte(":"))
+	f.and("context is null or {bytesContain context} or not {bytesContain context}", field, slices.Concat(name, []byte(":")))
+}
+
+// keyField returns bytes that are part of the notes of every event with an ordering key.
+func keyField(key string) []byte {
+	notes, _ := json.Marshal(parked.Notes{OrderingKey: []byte(tables.StoredKey(key))}) // Marshaling bytes can't fail.
+	return notes[1 : len(notes)-1]
 }
 
 // loadOrderingKeys adds the ordering key to each row's claim.
