@@ -83,6 +83,7 @@ var aims = map[string]string{
 	"A message that gets its ID from a correction takes effect once":   "handler=plain returns=on parking=unordered parking-limit= missing-ids=on correct=on discard= skip= two-handlers= conflicts= call= retention= bad-publisher= hanging-publisher=on crashes=on restarts=on two-instances= rebalances= lost-acks= bad-database= " + noFlaws,
 	"Hot rows count each effect once":                                  "hot-rows=on savepoints=on",
 	"Parking counts its events":                                        "parking=ordered parking-limit= errors=on bad-events=on backlog=",
+	"A history lists exactly the steps of its ordering key":            "asks-middleware=on outbox= parking=ordered|unordered discard=on bad-events=on permanent-errors=on call=plain two-handlers=on long-run= long-outage=",
 	"A handler that is left out gets each event at least once":         "left-out=on errors=on panics=on backlog=",
 	"A handler that is left out has no claims and nothing parked":      "left-out=on parking=",
 	"A restart is not taken for a rename":                              "restarts=on",

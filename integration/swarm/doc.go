@@ -21,7 +21,8 @@
 //   - faults_test.go, person_test.go, pause_test.go, key_test.go, purge_calls_test.go, retired_test.go, refusals_test.go,
 //     replay_test.go and batches_test.go disturb it.
 //   - broker_test.go, servers_test.go, database_test.go and sqlite_test.go are its surroundings.
-//   - rules_test.go and ack_test.go have the rules, excuses_test.go their exceptions, and checker_test.go applies them.
+//   - rules_test.go, ack_test.go and timeline_test.go have the rules, excuses_test.go their exceptions, and checker_test.go
+//     applies them.
 //   - aims_test.go aims a few seeds at each rule.
 //
 // To add a feature, declare it, act on it where it belongs, and call run.use when it has had an effect. The report then shows whether it

@@ -20,7 +20,7 @@ func TestPurgeCalls(t *testing.T) {
 func (r *run) makePastPayments() {
 	const day = 24 * time.Hour
 	record := func(payment string, age time.Duration) {
-		check(r.person.exec(r.t.Context(), fmt.Sprintf("insert into idempotency_call values ('pay', '%[1]s', '%[2]s', '%[2]s', %[3]s, 1, '', %[3]s)",
+		check(r.person.exec(r.t.Context(), fmt.Sprintf("insert into idempotency_call values ('pay', '%[1]s', '%[2]s', '%[2]s', %[3]s, 1, '', %[3]s, null, null, null)",
 			payment, strconv.Quote(payment), r.ago(age))))
 	}
 	record("past", 100*day)
@@ -35,7 +35,7 @@ func (r *run) makePastPayments() {
 	r.book("pay/"+payment, payment)
 	for _, e := range slices.DeleteFunc(events, func(e *event) bool { return e.payment != payment }) {
 		for _, handler := range r.handlers {
-			check(r.person.exec(r.t.Context(), fmt.Sprintf("insert into idempotency_failure values ('%s', '%s', '', 'failed', 'past', %s, 1)",
+			check(r.person.exec(r.t.Context(), fmt.Sprintf("insert into idempotency_failure values ('%s', '%s', '', 'failed', 'past', %s, 1, null)",
 				handler, e.id, r.ago(29*day))))
 		}
 	}

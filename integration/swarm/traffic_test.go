@@ -185,7 +185,11 @@ func (r *run) send(messages ...*message.Message) {
 // processPastEvents leaves the claims and effects that the service would have after days.
 func (r *run) processPastEvents() {
 	for _, handler := range r.handlers {
-		idem := must(idempotency.New(r.person.store, idempotency.WithSubscriberID(handler), idempotency.WithLogger(r.person.logger)))
+		options := []idempotency.Option{idempotency.WithSubscriberID(handler), idempotency.WithLogger(r.person.logger)}
+		if r.has(asksMiddleware) {
+			options = append(options, idempotency.WithOrderingKey("key"))
+		}
+		idem := must(idempotency.New(r.person.store, options...))
 		for _, e := range r.events[:2] {
 			must(idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
 				return nil, r.person.exec(msg.Context(), insertEffect(effect{subject: handler + "/" + e.id, payload: original}))
