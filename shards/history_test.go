@@ -167,6 +167,7 @@ func TestHistoryWithoutAShardGivesNoAllClear(t *testing.T) {
 		pages, err := operatortest.ReadHistory(t.Context(), m.store, "4711")
 		require.ErrorContains(t, err, `shard "globex"`)
 		require.Equal(t, []string{"acme/1", "capture/acme/P-2"}, operatortest.Subjects(pages))
+		require.Equal(t, 1, strings.Count(err.Error(), "the ordering key's history"), err)
 		require.NotEmpty(t, pages[0].Gaps)
 
 		out, err = m.search("4711")

@@ -3,6 +3,7 @@ package report
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -119,7 +120,10 @@ func (m MissingSections) FirstError() string {
 func (m MissingSections) describeTogether() string {
 	var others []string
 	for _, section := range m[1:] {
-		others = append(others, section.name)
+		// A section with several queries fails once for each.
+		if section.name != m[0].name && !slices.Contains(others, section.name) {
+			others = append(others, section.name)
+		}
 	}
 
 	if len(others) == 0 {
