@@ -55,7 +55,9 @@ func (p *person) watchStopped(handler string, began time.Time) {
 	after := slices.Concat(p.query(effects)...)
 	for i, start := range p.all(started) {
 		hasCommitted := slices.Contains(after, start.detail) && !slices.Contains(before, start.detail)
-		if strings.HasPrefix(start.subject, handler+"/") && (i >= starts || hasCommitted) {
+		// The goroutines of a crashed instance run to their end, although a real process would be gone.
+		isAfterCrash := slices.ContainsFunc(p.all(crashed), func(e entry) bool { return e.actor == start.actor && e.number < start.number })
+		if strings.HasPrefix(start.subject, handler+"/") && (i >= starts && !isAfterCrash || hasCommitted) {
 			p.addSpan(entry{actor: start.actor, kind: ranInPause, subject: start.subject, detail: start.detail}, began, time.Until(reported))
 		}
 	}
