@@ -90,9 +90,9 @@ func (m *market) takeDown(tenant string) {
 	m.pools[tenant].Reset()
 }
 
-func (m *market) search(args ...string) (string, error) {
+func (m *market) search(text string) (string, error) {
 	var out strings.Builder
-	err := operator.Run(m.t.Context(), m.store, append([]string{"event"}, args...), nil, &out)
+	err := operator.Run(m.t.Context(), m.store, []string{"event", text}, nil, &out)
 	return out.String(), err
 }
 
@@ -158,9 +158,6 @@ func TestHistoryWithoutAShardGivesNoAllClear(t *testing.T) {
 		out, err := m.search("4711")
 		require.NoError(t, err)
 		require.Contains(t, out, allClear)
-		out, err = m.search("4711", "--before", "2000-01-01T00:00:00Z")
-		require.NoError(t, err)
-		require.Contains(t, out, "No step of this ordering key is recorded before 2000")
 
 		m.takeDown("globex")
 

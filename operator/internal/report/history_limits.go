@@ -46,8 +46,6 @@ func (r *historyReader) notFoundText() string {
 	switch {
 	case len(r.missing) > 0:
 		return "Some data couldn't be read, so this may be an ordering key whose steps weren't found."
-	case !r.History.Before.IsZero():
-		return "No step of this ordering key is recorded before " + display.ExactTime(r.History.Before) + "."
 	case len(r.names) == 0:
 		return "To search by ordering key, such as an order's number, use WithOrderingKey in the service."
 	}

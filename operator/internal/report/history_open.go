@@ -150,9 +150,8 @@ func (r *historyReader) readAwaited(ctx context.Context) {
 	}
 }
 
-// addAwaited leaves out the events whose claims are on another page, and those that may be further back
-// in the handler's queue of parked events. It shows a claim without an ordering key in place of its
-// step, since a skip doesn't know the key of an event that no handler has recorded yet.
+// addAwaited leaves out the events whose claims are on another page or have no ordering key, and those
+// that may be further back in the handler's queue of parked events.
 func (r *historyReader) addAwaited(ctx context.Context, subscriberID string, steps []Step) {
 	hasLongQueue := r.has(func(s Step) bool { return s.SubscriberID == subscriberID && s.Behind >= maxOpenSteps })
 	if hasLongQueue || len(steps) == 0 {
@@ -172,11 +171,12 @@ func (r *historyReader) addAwaited(ctx context.Context, subscriberID string, ste
 		return slices.ContainsFunc(claims, func(claim *idempotency.Record) bool { return claim.EventID == s.EventID })
 	})
 
-	var keyless []search.Claim
-	for _, claim := range Filter(claims, func(claim *idempotency.Record) bool { return claim.OrderingKey == "" }) {
-		keyless = append(keyless, search.Claim{Key: claim.Key, Topic: claim.Topic, ClaimedAt: claim.ClaimedAt})
+	// A skip doesn't know the ordering key of an event that no handler has recorded yet.
+	for _, claim := range claims {
+		if claim.OrderingKey == "" && claim.Topic == parked.DiscardedPrefix {
+			r.Steps = append(r.Steps, claimStep(search.Claim{Key: claim.Key, Topic: claim.Topic, ClaimedAt: claim.ClaimedAt}))
+		}
 	}
-	r.addClaimsAndChanges(ctx, keyless, nil)
 
 	isPaused := len(steps) > 0 && len(r.readPauses(ctx, subscriberID)) > 0
 	for _, step := range steps {
