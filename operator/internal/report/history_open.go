@@ -173,7 +173,7 @@ func (r *historyReader) addAwaited(ctx context.Context, subscriberID string, ste
 
 	// A skip doesn't know the ordering key of an event that no handler has recorded yet.
 	for _, claim := range claims {
-		if claim.OrderingKey == "" && claim.Topic == parked.DiscardedPrefix {
+		if claim.OrderingKey == "" && ClaimOutcome(claim.Topic) == "skipped" {
 			r.Steps = append(r.Steps, claimStep(search.Claim{Key: claim.Key, Topic: claim.Topic, ClaimedAt: claim.ClaimedAt}))
 		}
 	}
