@@ -48,8 +48,7 @@ func (r *historyReader) notFoundText() string {
 		return "Some data couldn't be read, so this may be an ordering key whose steps weren't found."
 	case len(r.names) == 0:
 		return "To search by ordering key, such as an order's number, use WithOrderingKey in the service."
-	}
-	if !r.History.Before.IsZero() {
+	case !r.History.Before.IsZero():
 		return "No step of this ordering key finished before " + display.ExactTime(r.History.Before) + "."
 	}
 
