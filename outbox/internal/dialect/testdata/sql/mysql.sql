@@ -16,7 +16,7 @@ select @@transaction_mode, @@workload, @@enable_system_settings;
 select 1 from `shop`.idempotency_outbox_lease limit 1;
 
 -- Migrate
-set session lock_wait_timeout = 1;
+set session lock_wait_timeout = 1 /*M! , max_statement_time = 0 */;
 
 -- Migrate
 create table if not exists `shop`.idempotency_outbox (

@@ -134,13 +134,13 @@ select max(version) from main.idempotency_parked_version;
 select file from pragma_database_list where name = 'main';
 
 -- Open
-explain select c.claimed_at, c.topic, cast(c.fingerprint as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
+explain select c.claimed_at, c.topic, cast(c.fingerprint as blob), cast(c.ordering_key as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
 	from main.idempotency_claim c
 	left join main.idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 	where c.subscriber_id = $1 and c.event_id = $2 order by p.position;
 
 -- Open
-explain insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
+explain insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, ordering_key) values ($1, $2, $3, $4, $5)
 	on conflict (subscriber_id, event_id) do nothing returning claimed_at, false;
 
 -- Open
