@@ -90,14 +90,17 @@ func TestSettingAsideDoesNotPromiseToStopAHungPublisher(t *testing.T) {
 	}
 }
 
-func TestSecondBlockedMessageKeepsItsAge(t *testing.T) {
+func TestSecondBlockedMessageIsListedAndKeepsItsAge(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
 	s.BlockOutbox(t, "labels")
 	s.Exec(t, "insert into idempotency_outbox select 2, '', created_at, payload, metadata, transaction_id from idempotency_outbox")
-	const others = "others may be failing too"
-	require.Contains(t, s.get(t, ""), others)
-	require.Contains(t, s.run(t, "status"), others)
+
+	// Message 3 has been published since it failed.
+	s.Exec(t, `update idempotency_change set changed_by = changed_by::jsonb || '{"others": [2, 3]}' where action = 'outbox-failure'`)
+	const others = "Other ordering keys are blocked too"
+	require.Regexp(t, others+`, including those of <a [^>]+>message 2</a>\.`, s.get(t, ""))
+	require.Contains(t, s.run(t, "status"), "also failing message 2")
 
 	s.run(t, "discard-outbox", "idempotency_outbox", "1")
 	s.refuse(t, "2", "no queue")

@@ -4,6 +4,8 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -23,6 +25,9 @@ const (
 	// forwarder or a handler needs.
 	reportTimeout = 2 * time.Second
 	reportBackoff = 30 * time.Second
+
+	// failingFor is how long a message counts as failing after an error. It exceeds the longest backoff.
+	failingFor = 45 * time.Second
 
 	// leftoverDelay is when a new forwarder looks for a failure that an earlier process has left
 	// behind. Such a failure isn't shown, but its error may contain personal data.
@@ -53,6 +58,9 @@ type failureReporter struct {
 	// circuit breakers.
 	topicErrors map[string]error
 
+	// failedAt has the time of the latest error for up to [outboxes.MaxOthers] messages, by offset.
+	failedAt map[int64]time.Time
+
 	// reportedOffset is the offset of the failure in the last update, or zero if it had none.
 	reportedOffset int64
 }
@@ -63,6 +71,7 @@ func newFailureReporter(o *Outbox, logger watermill.LoggerAdapter) *failureRepor
 		logger:      logger,
 		wakeups:     make(chan struct{}, 1),
 		topicErrors: make(map[string]error),
+		failedAt:    make(map[int64]time.Time),
 	}
 }
 
@@ -99,6 +108,11 @@ func (r *failureReporter) note(err error) {
 	}
 	if detail > outboxes.DetailOpenBreaker {
 		r.topicErrors[topic] = err
+	}
+
+	_, isKnown := r.failedAt[attempt.Number]
+	if !attempt.IsHung && (isKnown || len(r.failedAt) < outboxes.MaxOthers) {
+		r.failedAt[attempt.Number] = time.Now()
 	}
 
 	if r.pending != nil {
@@ -183,6 +197,15 @@ func (r *failureReporter) takePending() *outboxes.Attempt {
 	return attempt
 }
 
+// failing returns the offsets of the messages that have failed lately, in order.
+func (r *failureReporter) failing() []int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	maps.DeleteFunc(r.failedAt, func(_ int64, at time.Time) bool { return time.Since(at) > failingFor })
+	return slices.Sorted(maps.Keys(r.failedAt))
+}
+
 // update runs [outboxes.FailureWriter.Update] in a transaction.
 func (r *failureReporter) update(ctx context.Context, attempt *outboxes.Attempt) (isSaved bool, err error) {
 	d := r.outbox.dialect
@@ -193,7 +216,7 @@ func (r *failureReporter) update(ctx context.Context, attempt *outboxes.Attempt)
 		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 		defer cancel()
 
-		isSaved, updateErr = writer.Update(ctx, d.FailureSession(conn), attempt)
+		isSaved, updateErr = writer.Update(ctx, d.FailureSession(conn), attempt, r.failing()...)
 		if errors.Is(updateErr, outboxes.ErrNoFailureTable) {
 			// Failing the transaction would discard a healthy connection.
 			return nil

@@ -35,6 +35,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"ParkingHasAnotherKey":  testParkingHasAnotherKey,
 		"HiddenWithPayloads":    testHiddenWithPayloads,
 		"AwaitsOtherHandlers":   testAwaitsOtherHandlers,
+		"EachBlockedKeyIsStuck": testEachBlockedKeyIsStuck,
 		"IsErased":              testIsErased,
 		"EndsWithTheRetention":  testEndsWithTheRetention,
 		"Pages":                 testPages,
@@ -136,6 +137,15 @@ func testKeepsOperatorsChanges(t *testing.T, d dbtest.Driver) {
 	s.Place("4715", ClosedAccount)
 	s.AwaitSteps("4715", with(paid, "finished processed shop.label", "finished failed shop.email")...)
 	require.Contains(t, s.find("4715", "finished failed shop.email").Error, "no such mailbox")
+}
+
+func testEachBlockedKeyIsStuck(t *testing.T, d dbtest.Driver) {
+	s := OpenShop(t, d, nil)
+	for _, order := range []string{"1", "2"} {
+		s.Place(order, TooLarge)
+		s.AwaitSteps(order, with(complete, "stuck outbox labels")...)
+	}
+	require.Contains(t, s.find("1", "stuck outbox labels").Error, "larger than the broker's limit")
 }
 
 func testParkingHasAnotherKey(t *testing.T, d dbtest.Driver) {

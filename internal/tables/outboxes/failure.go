@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
+	"slices"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -35,7 +36,17 @@ const (
 
 	// staleAfter leaves time for another failure to be saved after precedenceTime.
 	staleAfter = time.Minute
+
+	// MaxOthers limits [Failure.Others], which would have every ordering key during a broker outage.
+	MaxOthers = 100
+
+	// maxListedOthers is how many of those [Tables.Failure] returns.
+	maxListedOthers = 10
 )
+
+// otherFailureText stands in for the error of a message in [Failure.Others].
+const otherFailureText = "publishing has failed, but only the earliest failing message's error is saved; " +
+	"look in the service's log for this one's"
 
 // Attempt is a failed attempt to publish a message.
 type Attempt struct {
@@ -67,6 +78,10 @@ type Failure struct {
 	// more about the cause. See [Detail].
 	EarlierError string `json:",omitempty"`
 
+	// Others has the numbers of further messages that have failed lately, each of which blocks another
+	// ordering key.
+	Others []int64 `json:",omitempty"`
+
 	Since    time.Time
 	LastSeen time.Time
 
@@ -97,6 +112,8 @@ func (f Failure) isAbout(msg Message) bool {
 // errorFor returns the most telling error if f, which may be nil, is about msg.
 func errorFor(msg Message, f *Failure) string {
 	switch {
+	case f != nil && slices.Contains(f.Others, msg.Number):
+		return otherFailureText
 	case f == nil || !f.isAbout(msg):
 		return ""
 	case f.IsEarlierErrorFirst():
@@ -141,6 +158,8 @@ type failureDetails struct {
 	// EarlierBytes is the length of the earlier error, which directly follows the latest one.
 	EarlierBytes int `json:"earlier_bytes,omitempty"`
 
+	Others []int64 `json:"others,omitempty"`
+
 	// Since is left out of a message's first row, whose changed_at has the same meaning.
 	Since time.Time `json:"since,omitzero"`
 }
@@ -160,7 +179,35 @@ func (t *Tables) Failure(ctx context.Context, name string) (*Failure, *Message, 
 	if msg == nil || !latest.isAbout(*msg) {
 		return latest, nil, nil
 	}
-	return latest, msg, nil
+
+	latest.Others, err = t.stillWaiting(ctx, name, latest.Others)
+	return latest, msg, err
+}
+
+// stillWaiting returns the first few of the numbers whose messages are in the named outbox.
+func (t *Tables) stillWaiting(ctx context.Context, name string, numbers []int64) ([]int64, error) {
+	if len(numbers) == 0 {
+		return nil, nil
+	}
+	box, found, err := t.findByName(ctx, name)
+	if err != nil || !found {
+		return nil, err
+	}
+
+	var waiting []int64
+	for _, number := range numbers {
+		next, err := t.listMessages(ctx, t.tableOf(box), number-1, 1)
+		if err != nil {
+			return waiting, err
+		}
+		if len(next) > 0 && next[0].Number == number {
+			waiting = append(waiting, number)
+		}
+		if len(waiting) == maxListedOthers {
+			break
+		}
+	}
+	return waiting, nil
 }
 
 // latestFailure returns nil if no failure is saved.
@@ -205,6 +252,7 @@ func (rows *failureRows) scan(row *sql.Rows) error {
 	f.EarlierError = HidePasswords(f.EarlierError)
 
 	f.Number = details.Number
+	f.Others = details.Others
 	f.stamp = details.Stamp
 	f.IsHung = details.IsHung
 	f.LastSeen = f.LastSeen.UTC()

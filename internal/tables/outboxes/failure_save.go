@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"encoding/json"
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -42,8 +43,9 @@ func NewFailureWriter(d tables.Dialect, qualifiedTable string, isSharded bool) F
 }
 
 // Update saves attempt, unless it's nil or the saved failure outranks it, and deletes a failure
-// whose message has left the outbox. It reports whether a failure is saved afterwards.
-func (w FailureWriter) Update(ctx context.Context, s Session, attempt *Attempt) (bool, error) {
+// whose message has left the outbox. It reports whether a failure is saved afterwards. failing has the
+// numbers of all the messages that have failed lately, in order.
+func (w FailureWriter) Update(ctx context.Context, s Session, attempt *Attempt, failing ...int64) (bool, error) {
 	log, err := w.findLog(ctx, s)
 	if err != nil {
 		return false, err
@@ -68,12 +70,17 @@ func (w FailureWriter) Update(ctx context.Context, s Session, attempt *Attempt) 
 		return false, err
 	}
 	if next == nil && current != nil {
-		return true, nil
+		isNew := func(number int64) bool { return !slices.Contains(current.Others, number) }
+		if !slices.ContainsFunc(current.without(failing), isNew) {
+			return true, nil
+		}
+		next = current
 	}
 
 	// Roles have no UPDATE privilege on the audit log. The insert comes first because each statement
 	// commits separately on Vitess, where a reader could otherwise find no row.
 	if next != nil {
+		next.Others = next.without(failing)
 		if err := w.insert(ctx, s, log, key, next); err != nil {
 			return false, err
 		}
@@ -84,6 +91,11 @@ func (w FailureWriter) Update(ctx context.Context, s Session, attempt *Attempt) 
 		}
 	}
 	return next != nil, nil
+}
+
+// without returns the numbers apart from that of the failure's own message.
+func (f Failure) without(numbers []int64) []int64 {
+	return slices.DeleteFunc(slices.Clone(numbers), func(number int64) bool { return number == f.Number })
 }
 
 // findLog returns the audit log of the store in the outbox's schema. If that schema has no store, it
@@ -162,6 +174,7 @@ func (w FailureWriter) insert(ctx context.Context, s Session, log outbox, key st
 		Stamp:        f.stamp,
 		IsHung:       f.IsHung,
 		EarlierBytes: len(f.EarlierError),
+		Others:       f.Others,
 		Since:        f.Since,
 	})
 	if err != nil {
