@@ -7,8 +7,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// A file can't retry a statement as [Set.Migrate] does, so it gets one longer wait. The old limit is
-// read in a string, because some SQL formatters put a space after @@.
+// A file can't retry a statement as [Set.Migrate] does, so it gets one longer wait. The old limit
+// is read in a string, because some SQL formatters put a space after @@.
 const (
 	limitLockWait = `-- Events queue up behind a statement that waits for a table, so it gives up after this many seconds.
 -- Apply the file again once any backup has finished, and raise the limit if your handlers take longer.

@@ -21,8 +21,9 @@ do $$ begin
 	then raise 'idempotency_claim is in a later schema of the search path; replace this file by one that is written with IDEMPOTENCY_SCHEMA'; end if; end $$;
 `
 
-// largeTablesCheck aborts a folder's first migration if [Set.Migrate] has created the store's tables,
-// and they're too large to upgrade in a transaction. Its argument is the migration's version.
+// largeTablesCheck aborts a folder's first migration if [Set.Migrate] has created the store's
+// tables, and they're too large to upgrade in a transaction. Its argument is the migration's
+// version.
 const largeTablesCheck = `-- This file runs in one transaction, so upgrading large tables would block events while it builds indexes.
 do $$ begin
 	if substring(obj_description(to_regclass('{schema}idempotency_claim'), 'pg_class') from 'version ([0-9]+)')::int < %d
