@@ -179,8 +179,8 @@ func IsLockTimeout(err error) bool {
 	return number == LockWaitTimeout || Of(err) == LockNotAvailable
 }
 
-// IsCopyAborted reports whether the client gave up on a COPY, as pgx does if it can't read or
-// encode a row. PostgreSQL reports that with the same SQLSTATE as a timeout.
+// IsCopyAborted reports whether the client gave up on a COPY, as pgx does if it can't read or encode
+// a row. PostgreSQL reports that with the same SQLSTATE as a timeout.
 func IsCopyAborted(err error) bool {
 	return Of(err) == queryCanceled && drivers.PostgreSQLRoutine(err) == "CopyGetData"
 }
