@@ -66,11 +66,11 @@ func (m *Meter) Outboxes(t *testing.T) {
 // scanForKey checks that a scan reads a row twice, for the end of its batch and for its content.
 func (m *Meter) scanForKey(t *testing.T, backlog, catalogue int) {
 	t.Helper()
-	require.NoError(t, m.parts.Audit.SaveKeyName(t.Context(), "order_id"))
+	names := []audit.KeyName{{Name: "order_id"}}
 
 	var scans []outboxes.KeyScan
 	m.checkReads(t, []Operation{{"ScanForKey", 2*backlog + catalogue, func() (err error) {
-		scans, err = m.parts.Outboxes.ScanForKey(t.Context(), "4711", 10)
+		scans, err = m.parts.Outboxes.ScanForKey(t.Context(), names, "4711", 10)
 		return err
 	}}})
 

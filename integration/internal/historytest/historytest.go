@@ -156,7 +156,7 @@ func testParkingHasAnotherKey(t *testing.T, d dbtest.Driver) {
 	s.Place("1", BadZip)
 	s.AwaitSteps("1", with(emailed, "stuck parked shop.label")...)
 	s.Place("2", Fine)
-	s.AwaitSteps("2", with(emailed, "waiting parked shop.label")...)
+	s.AwaitSteps("2", with(emailed, "stuck parked shop.label")...)
 
 	run(t, s.Store, "discard-parked", "shop.label", s.find("1", "stuck parked shop.label").EventID)
 	s.AwaitSteps("1", with(emailed, "finished discarded shop.label", "finished change discard-parked shop.label")...)
@@ -384,6 +384,11 @@ func testAwaitsOtherHandlers(t *testing.T, d dbtest.Driver) {
 	claim("label", "2", "2")
 	shop.AwaitSteps("2", "finished processed label", "waiting awaited email")
 	require.Regexp(t, `(?s)Ordering key 2:.*label will skip redeliveries`, run(t, store, "event", "2"))
+
+	claim("label", "dismissed", "3")
+	require.NoError(t, store.SaveFailure(t.Context(), idempotency.FailedEvent{SubscriberID: "email", EventID: "dismissed", OrderingKey: "3"}))
+	run(t, store, "dismiss", "email", "dismissed")
+	shop.AwaitSteps("3", "finished processed label", "finished change dismiss email")
 
 	run(t, store, "pause", "email")
 	shop.AwaitSteps("2", "finished processed label", "stuck awaited email")

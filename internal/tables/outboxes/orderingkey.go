@@ -40,14 +40,10 @@ type KeyScan struct {
 
 // ScanForKey looks for an ordering key's messages in every table that has messages, until it has
 // found limit in that table or its time is up. No index helps, because the key is inside the
-// envelope. It returns nothing unless a service has recorded the name of its ordering key.
-func (t *Tables) ScanForKey(ctx context.Context, orderingKey string, limit int) ([]KeyScan, error) {
+// envelope, in the metadata with one of the names.
+func (t *Tables) ScanForKey(ctx context.Context, names []audit.KeyName, orderingKey string, limit int) ([]KeyScan, error) {
 	var boxes []outbox
-	var names keyNames
 	err := withLimit(ctx, func(ctx context.Context, _ *time.Timer) (err error) {
-		if names, err = t.readKeyNames(ctx); err != nil || len(names) == 0 {
-			return err
-		}
 		boxes, err = t.discover(ctx)
 		return err
 	})
@@ -159,20 +155,16 @@ func (f keyFilter) needle() []byte {
 // keyNames are the names of the metadata that the database's services use as ordering keys.
 type keyNames []audit.KeyName
 
-func (t *Tables) readKeyNames(ctx context.Context) (keyNames, error) {
-	log, err := audit.New(t.tables)
-	if err != nil {
-		return nil, err
-	}
-	return log.KeyNames(ctx)
-}
-
 // keyNamesForAudit does without the names after an error, since the audit log is best effort.
 func (t *Tables) keyNamesForAudit(ctx context.Context) keyNames {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 
-	names, _ := t.readKeyNames(ctx)
+	log, err := audit.New(t.tables)
+	if err != nil {
+		return nil
+	}
+	names, _ := log.KeyNames(ctx)
 	return names
 }
 

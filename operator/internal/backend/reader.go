@@ -133,7 +133,7 @@ type outboxQueries interface {
 	Failure(ctx context.Context, name string) (*outboxes.Failure, *outboxes.Message, error)
 	ErrorOf(ctx context.Context, name string, msg outboxes.Message) string
 	ListAside(ctx context.Context, name string) ([]outboxes.Message, error)
-	ScanForKey(ctx context.Context, orderingKey string, limit int) ([]outboxes.KeyScan, error)
+	ScanForKey(ctx context.Context, names []audit.KeyName, orderingKey string, limit int) ([]outboxes.KeyScan, error)
 	FindResent(ctx context.Context, name, id string, resentAt time.Time) (int64, error)
 	IsMoving(ctx context.Context, name string, cutoff time.Time) (bool, error)
 	HasDelayedTable(ctx context.Context, name string) (bool, error)

@@ -23,7 +23,8 @@ func (r *historyReader) limits() []string {
 	return []string{
 		start,
 		"Events and changes whose retention period has ended.",
-		"Events that no handler has finished or parked yet, and messages that have already been published.",
+		"Events that no handler has finished or parked, even if someone has skipped them.",
+		"Messages that have already been published.",
 		"Whatever other services have done in their own databases.",
 	}
 }

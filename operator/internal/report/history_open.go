@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
@@ -31,7 +32,13 @@ func (r *historyReader) readParked(ctx context.Context) {
 	others := readParkingSection(ctx, r.sectionReader, "parked events",
 		func(ctx context.Context, table backend.ParkingTable) ([]ParkedEvent, error) {
 			found, err := table.ListOutsideQueues(ctx, r.OrderingKey, maxOpenSteps+1)
-			return newParkedEvents(ctx, table, eventsOf(found)), err
+			events := newParkedEvents(ctx, table, eventsOf(found))
+
+			// The event that blocks one of these may have another ordering key, and then isn't listed.
+			for i := 0; i < len(events) && err == nil; i++ {
+				err = events[i].LoadNeighbors(ctx, table)
+			}
+			return events, err
 		})
 	if backend.IsParkingForbidden(r.lastParkingErr) {
 		r.addGap("This database user can't read parked events, so they aren't shown.")
@@ -65,11 +72,18 @@ func (r *historyReader) readOutboxes(ctx context.Context) {
 	}
 
 	databases, err := listDatabases(ctx, r.store)
-	for _, db := range databases {
-		scans, scanErr := db.Outboxes.ScanForKey(ctx, r.OrderingKey, maxOpenSteps+1)
-		err = errors.Join(err, scanErr)
+	scans := make([][]outboxes.KeyScan, len(databases))
+	errs := make([]error, len(databases))
 
-		for _, scan := range scans {
+	var wg sync.WaitGroup
+	for i, db := range databases {
+		wg.Go(func() { scans[i], errs[i] = db.Outboxes.ScanForKey(ctx, r.names, r.OrderingKey, maxOpenSteps+1) })
+	}
+	wg.Wait()
+
+	for i, db := range databases {
+		err = errors.Join(err, errs[i])
+		for _, scan := range scans[i] {
 			err = errors.Join(err, r.addScan(ctx, db, scan))
 		}
 	}
@@ -120,7 +134,7 @@ func (r *historyReader) readAwaited(ctx context.Context) {
 
 	seen := make(map[idempotency.Key]bool)
 	for _, step := range r.Steps {
-		if step.Kind != StepChange && step.Kind != StepCall {
+		if step.accountsForEvent() {
 			seen[step.key()] = true
 		}
 	}

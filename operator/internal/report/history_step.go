@@ -2,6 +2,7 @@ package report
 
 import (
 	"cmp"
+	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -80,6 +81,15 @@ func (s Step) Subject() string {
 	return s.EventID
 }
 
+// accountsForEvent reports whether the step says what became of its event in its handler. Dismissing a
+// failure leaves only the audit record.
+func (s Step) accountsForEvent() bool {
+	if s.Kind == StepChange {
+		return strings.HasPrefix(s.Change.Action, "dismiss")
+	}
+	return s.Kind != StepCall
+}
+
 func (s Step) key() idempotency.Key {
 	return idempotency.Key{SubscriberID: s.SubscriberID, EventID: s.EventID}
 }
@@ -155,8 +165,12 @@ func parkedStep(e *ParkedEvent) Step {
 	if e.AwaitsCall {
 		step.Call = e.awaitedCall.String()
 	}
-	if e.IsStuck() || e.AwaitsCall {
+
+	needsAttention := func(e *ParkedEvent) bool { return e != nil && (e.IsStuck() || e.AwaitsCall) }
+	if needsAttention(e) {
 		step.Progress = ProgressStuck
+	} else if needsAttention(e.Ahead) {
+		step.Progress, step.State = ProgressStuck, "parked behind an event that needs attention"
 	}
 	return step
 }
