@@ -184,7 +184,8 @@ func testSearchFindsOldFailures(t *testing.T, d dbtest.Driver) {
 	f.run("forget ship order-034")
 	f.deliver(nil, "order-034")
 	// These stand for a later flood, which is longer than the part of the audit log that's searched for errors.
-	db.Exec(t, `insert into idempotency_change select a.id, b.id, a.subscriber_id, latest.changed_at, a.changed_by, a.action, ''
+	db.Exec(t, `insert into idempotency_change (event_id, id, subscriber_id, changed_at, changed_by, action, position)
+		select a.id, b.id, a.subscriber_id, latest.changed_at, a.changed_by, a.action, ''
 		from idempotency_change a, idempotency_change b, idempotency_change latest where latest.action = 'forget'`)
 
 	out := f.run("event rder-")

@@ -35,7 +35,7 @@ func (s *service) ago(days int) string {
 func (s *service) answeredCalls(name string, days int, keys ...string) {
 	var rows []string
 	for _, key := range keys {
-		rows = append(rows, fmt.Sprintf("('%s', '%s', '{}', '{}', %[3]s, 1, '', %[3]s)", name, key, s.ago(days)))
+		rows = append(rows, fmt.Sprintf("('%s', '%s', '{}', '{}', %[3]s, 1, '', %[3]s, null, null, null)", name, key, s.ago(days)))
 	}
 	s.Exec(s.t, "insert into idempotency_call values "+strings.Join(rows, ", "))
 }
@@ -95,7 +95,7 @@ func purgeCalls(t *testing.T, d dbtest.Driver) {
 func purgeCallsWaitsForUnfinishedEvents(t *testing.T, d dbtest.Driver) {
 	s := newService(t, d)
 	audited := func(action string, days int, position string) {
-		s.Exec(t, fmt.Sprintf("insert into idempotency_change values ('', '', 'label', %s, 'ann', '%s', '%s')", s.ago(days), action, position))
+		s.Exec(t, fmt.Sprintf("insert into idempotency_change (event_id, id, subscriber_id, changed_at, changed_by, action, position) values ('', '', 'label', %s, 'ann', '%s', '%s')", s.ago(days), action, position))
 	}
 	for reason, leave := range map[string]func(){
 		"the event label/1 failed": func() {

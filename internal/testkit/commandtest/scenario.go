@@ -23,8 +23,8 @@ func (c Command) CheckAll(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, an
 			('shipping', 'order/1', `+anHourAgo+`, 'orders'), ('shipping', '-2', `+anHourAgo+`, 'orders');
 		insert into idempotency_produced_message values ('shipping', 'order/1', 1, 'label', '{}', 'x');
 		insert into idempotency_call values
-			('payment', '1', '{"amount":12}', null, `+anHourAgo+`, 1, '', `+anHourAgo+`),
-			('payment', '2', '{}', null, `+anHourAgo+`, 1, '', `+anHourAgo+`);
+			('payment', '1', '{"amount":12}', null, `+anHourAgo+`, 1, '', `+anHourAgo+`, null, null, null),
+			('payment', '2', '{}', null, `+anHourAgo+`, 1, '', `+anHourAgo+`, null, null, null);
 		insert into idempotency_failure (subscriber_id, event_id, topic, outcome, error, failed_at) values ('shipping', 'order/4', 'orders', 'failed', 'out of paper', `+anHourAgo+`)`)
 	require.NoError(t, err)
 
