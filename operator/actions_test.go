@@ -249,6 +249,24 @@ func TestChangeCanBeRepeatedFromANewPage(t *testing.T) {
 	require.Equal(t, 3, s.countRecords(t))
 }
 
+func TestGroupsCanBeRetriedFromOnePage(t *testing.T) {
+	t.Parallel()
+	s := newBusySite(t)
+	s.stick(t, "placed/11", "no stock", "")
+	s.stick(t, "paid/11", "no stock", "")
+
+	forms := make(map[string]url.Values)
+	for _, errorText := range []string{"no card", "no stock"} {
+		retry := webAction{query: "?do=retry-group&of=billing&id=" + parked.GroupOf(errorText), page: "?"}
+		forms[retry.query] = retry.fillIn(t, s)
+	}
+
+	for query, form := range forms {
+		_, text := s.newInstance().tap(t.Context(), query, form)
+		require.Contains(t, text, "The retry of 2 events")
+	}
+}
+
 func TestOutdatedFormKeepsTheTextButCannotSaveIt(t *testing.T) {
 	t.Parallel()
 	const theirs = `{"theirs":1}`

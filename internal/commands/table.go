@@ -142,7 +142,8 @@ has no entry, so leave out --json to see its changes.
 
 Each of a history's Steps has a Progress, which is finished, waiting or stuck, and a Kind, which is
 processed, discarded, skipped, failed, parked, awaited, call, unpublished, outbox, delayed, set-aside
-or change. Gaps says what couldn't be searched. If Earlier is set, pass it to --before for more.`,
+or change. Gaps says what couldn't be searched. If Earlier is set, pass it to --before for more.
+There's no history if no step was found, and --no-payloads doesn't search ordering keys at all.`,
 			example: "event order-placed/O-104",
 		},
 		{

@@ -33,6 +33,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"ExplainsEachOrder":     testExplainsEachOrder,
 		"KeepsOperatorsChanges": testKeepsOperatorsChanges,
 		"ParkingHasAnotherKey":  testParkingHasAnotherKey,
+		"ListsKeylessProblems":  testListsKeylessProblems,
 		"HiddenWithPayloads":    testHiddenWithPayloads,
 		"AwaitsOtherHandlers":   testAwaitsOtherHandlers,
 		"EachBlockedKeyIsStuck": testEachBlockedKeyIsStuck,
@@ -93,6 +94,8 @@ func testExplainsEachOrder(t *testing.T, d dbtest.Driver) {
 			require.Contains(t, html, text)
 		}
 
+		require.NotContains(t, out, "Matching", "order 47120 isn't part of 4712")
+		require.NotContains(t, html, "Matching")
 		require.NotContains(t, html, "?do=", "a timeline has no buttons, so it can't have another order's")
 		require.Equal(t, strings.Count(out, "\n!!"), strings.Count(html, `<li class="stuck"`))
 
@@ -162,6 +165,23 @@ func testParkingHasAnotherKey(t *testing.T, d dbtest.Driver) {
 	s.AwaitSteps("1", with(emailed, "finished discarded shop.label", "finished change discard-parked shop.label")...)
 	s.AwaitSteps("2", complete...)
 	require.Empty(t, readHistory(t, s.Store, "warehouse").Steps)
+}
+
+func testListsKeylessProblems(t *testing.T, d dbtest.Driver) {
+	s := OpenShop(t, d, nil)
+	s.Place("4711", Fine)
+	s.AwaitSteps("4711", complete...)
+	require.NoError(t, s.Store.(idempotency.FailureLog).SaveFailure(t.Context(), idempotency.FailedEvent{
+		SubscriberID: "refund", EventID: "returned", Error: "order 4711 has no payment",
+	}))
+	event := parked.Event{Name: "invoice", SubscriberID: "invoice", EventID: "billed/4711", Message: message.NewMessage("e", nil)}
+	require.NoError(t, s.db.ParkingTable().Park(t.Context(), event, parked.Failure{State: parked.Stuck, Error: "no tax rate"}, parked.Limits{}))
+
+	for _, text := range []string{run(t, s.Store, "event", "4711"), page(t, UI(s.Store), "event=4711")} {
+		require.Contains(t, text, "the problems below mention this key")
+		require.Contains(t, text, "has no payment")
+		require.Contains(t, text, "no tax rate")
+	}
 }
 
 func testHiddenWithPayloads(t *testing.T, d dbtest.Driver) {

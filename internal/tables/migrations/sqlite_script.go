@@ -18,11 +18,19 @@ create table main.idempotency_schema_changed (id integer);
 drop table main.idempotency_schema_changed;
 `
 
+// firstVersionWithAddedColumns is the store's first step that uses [addColumnUnlessExists].
+const firstVersionWithAddedColumns = 7
+
 // sqliteGenerator is the [generator] for SQLite.
 type sqliteGenerator struct{}
 
 // recordVersionSQL implements [generator].
 func (sqliteGenerator) recordVersionSQL(set Set, _, to int) string {
+	if set.isStore() && to >= firstVersionWithAddedColumns {
+		// In defensive mode, the sqlite3 shell refuses [addColumnUnlessExists] but carries on with the file.
+		return fmt.Sprintf("insert or ignore into main.idempotency_schema select %d "+
+			"from pragma_table_info('idempotency_claim', 'main') where name = 'ordering_key'", to)
+	}
 	if set.isStore() {
 		return fmt.Sprintf("insert or ignore into main.idempotency_schema values (%d)", to)
 	}

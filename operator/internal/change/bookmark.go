@@ -47,6 +47,23 @@ func (c *Change) Bookmark(ctx context.Context) Bookmark {
 	}
 }
 
+// IsForOtherGroup reports whether the user's changes since the bookmark have left out c's group. A
+// record doesn't name its group, but a change to this one would have covered its first event.
+func (b Bookmark) IsForOtherGroup(ctx context.Context, user string, c *Change) bool {
+	switch {
+	case len(c.FailedGroup) > 0:
+		b.EventID = c.FailedGroup[0].EventID
+	case c.ParkedGroup != nil:
+		first, _ := backend.QueryParking(c.reader, func(table backend.ParkingTable) (*report.ParkedEvent, error) {
+			return report.FindParked(ctx, table, c.ParkedGroup.First)
+		})
+		if first != nil {
+			b.EventID = first.EventID
+		}
+	}
+	return b.EventID != "" && b.FindChange(ctx, c.reader, user, c.ActionName) == nil
+}
+
 // ParkingBookmark returns the bookmark for a change to any of the events under a parking name.
 func ParkingBookmark(ctx context.Context, store backend.Reader, name string) Bookmark {
 	ctx, cancel := context.WithTimeout(ctx, bookmarkTimeout)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -43,6 +44,9 @@ type History struct {
 	// Gaps says what went wrong or was cut short in this search, and Limits what no search can know.
 	Gaps   []string `json:",omitempty"`
 	Limits []string
+
+	// isMentioned is true if the search also lists problems that aren't recorded under any ordering key.
+	isMentioned bool
 }
 
 // Summary says in a sentence whether anything is stuck.
@@ -57,6 +61,8 @@ func (h *History) Summary() string {
 		return "1 step needs attention."
 	case stuck > 1:
 		return display.Plural(stuck, "step") + " need attention."
+	case h.isMentioned:
+		return "No step needs attention, but the problems below mention this key."
 	case len(h.Gaps) > 0:
 		return "None of the steps that were found needs attention, but the search was incomplete."
 	case waiting == 1:
@@ -76,6 +82,29 @@ func (h *History) HasStuckStep() bool {
 // EarlierArg returns Earlier as the value for a link or a flag.
 func (h *History) EarlierArg() string {
 	return h.Earlier.UTC().Format(time.RFC3339Nano)
+}
+
+// separateFrom removes this history's steps from a search's lists, along with the problems of other
+// ordering keys, such as order 47110 in a search for 4711. The rest may belong to this key, since an
+// event can lack the metadata.
+func (h *History) separateFrom(l *Lists) {
+	hasEvent := func(subscriberID, eventID string) bool {
+		return h.has(func(s Step) bool { return s.SubscriberID == subscriberID && s.EventID == eventID })
+	}
+
+	l.UncertainCalls = slices.DeleteFunc(l.UncertainCalls, func(c Call) bool { return c.OrderingKey != "" })
+	l.failureGroups = slices.DeleteFunc(l.failureGroups, func(g FailureGroup) bool { return g[0].OrderingKey != "" })
+	l.FinalFailures = slices.DeleteFunc(l.FinalFailures, func(c audit.Change) bool { return hasEvent(c.SubscriberID, c.EventID) })
+	l.Unpublished = slices.DeleteFunc(l.Unpublished, func(e idempotency.UnpublishedEvent) bool {
+		return hasEvent(e.SubscriberID, e.EventID)
+	})
+	l.SetAside = slices.DeleteFunc(l.SetAside, func(m OutboxMessage) bool { return hasEvent("", m.ID()) })
+	l.parkedEvents = slices.DeleteFunc(l.parkedEvents, func(e ParkedEvent) bool {
+		hasLongerKey := e.Key != h.OrderingKey && strings.Contains(e.Key, h.OrderingKey)
+		return hasLongerKey || h.has(func(s Step) bool { return s.Kind == StepParked && s.Number == e.ID })
+	})
+
+	h.isMentioned = l.maxLength() > 0
 }
 
 // has is safe to call on a nil pointer.
@@ -105,7 +134,8 @@ func (f Finder) readHistory(ctx context.Context, exact exactMatch, spellings ...
 	r := historyReader{Finder: f, names: f.readKeyNames(ctx)}
 	for _, key := range slices.Compact(spellings) {
 		r.History = History{OrderingKey: key, Before: f.Before}
-		if key == "" || exact.exists() && !r.isAlsoKey(ctx, exact) {
+		isLikelyKey := len(r.names) > 0 && !exact.exists()
+		if key == "" || !isLikelyKey && !r.isKnownKey(ctx, exact) {
 			continue
 		}
 
@@ -130,15 +160,17 @@ func (f Finder) readKeyNames(ctx context.Context) []audit.KeyName {
 	return slices.CompactFunc(names, func(a, b audit.KeyName) bool { return a.Name == b.Name })
 }
 
-// isAlsoKey reports whether an event's or call's ID is an ordering key as well. It only uses indexes,
-// so that the page of an event doesn't have to wait for a scan of the outboxes.
-func (r *historyReader) isAlsoKey(ctx context.Context, exact exactMatch) bool {
+// isKnownKey only uses indexes, so that neither the page of an event nor a service without ordering
+// keys has to wait for a scan of the outboxes.
+func (r *historyReader) isKnownKey(ctx context.Context, exact exactMatch) bool {
 	hasKey := func(e ParkedEvent) bool { return e.Key == r.OrderingKey }
 	if slices.Contains(exact.OrderingKeys, r.OrderingKey) || slices.ContainsFunc(exact.Parked, hasKey) {
 		return true
 	}
 
-	newest, _ := r.nthNewest(ctx, time.Time{}, 0)
+	// The user probably hasn't asked for a history, so it's no failure if there's none to read.
+	quiet := historyReader{Finder: NewFinder(r.store, FirstPageNumber, NoPayload), History: r.History}
+	newest, _ := quiet.nthNewest(ctx, time.Time{}, 0)
 	return !newest.IsZero()
 }
 

@@ -292,12 +292,12 @@ func (r *Result) KeyCoverage() string {
 }
 
 // OutboxHint names the outboxes in which the event's messages could be held up, since only a search
-// for an ordering key looks inside them. It returns "" for an event that no handler has processed, which can't
-// have any messages. An unknown ID may be that of a waiting message itself.
+// for an ordering key looks inside them. It returns "" for an event that no handler has processed,
+// which can't have any messages. An unknown ID may be that of a waiting message itself.
 func (r *Result) OutboxHint() string {
 	hasClaims := len(r.Records) > 0 || (r.Matches != nil && len(r.Matches.Claims.Found) > 0)
 	mayHaveMessages := hasClaims || r.NotFound() != ""
-	if len(r.otherOutboxes) == 0 || !mayHaveMessages {
+	if len(r.otherOutboxes) == 0 || !mayHaveMessages || r.History != nil {
 		return ""
 	}
 

@@ -36,8 +36,8 @@ func (f Finder) Search(ctx context.Context, input string) *Result {
 	text, exact := f.readExactOrCleaned(ctx, input)
 
 	history, noHistoryText := f.readHistory(ctx, exact, input, display.UnescapeBytes(strings.TrimSpace(input)))
-	if history != nil && (!exact.exists() || !f.Before.IsZero()) {
-		return f.historyResult(ctx, history)
+	if history != nil && !f.Before.IsZero() {
+		return &Result{Text: text, History: history, Lists: Lists{page: FirstPageNumber, Missing: f.missing}}
 	}
 
 	problems := f.readProblems(ctx, f.page)
@@ -93,28 +93,12 @@ func (f Finder) Search(ctx context.Context, input string) *Result {
 	}
 	result.dropListedChanges()
 	f.readLatestChanges(ctx, matches)
-	if !exact.exists() && len(problems.dropped) > 0 {
+	if history != nil {
+		history.separateFrom(&result.Lists)
+	} else if !exact.exists() && len(problems.dropped) > 0 {
 		result.Lists.Dropped = problems.dropped
 		result.NotFoundText += maybeDroppedText
 	}
-	return result
-}
-
-// historyResult leaves out the problems that merely mention an ordering key, which may be those of
-// order 47110 rather than 4711. Similar IDs stay, since they can lead to events without a recorded key.
-func (f Finder) historyResult(ctx context.Context, history *History) *Result {
-	result := &Result{Text: history.OrderingKey, History: history}
-
-	isWholeHistory := history.Before.IsZero() && history.Earlier.IsZero()
-	if isWholeHistory {
-		result.Matches = f.readPartialMatches(ctx, history.OrderingKey, exactMatch{}, history, nil, 0)
-		for _, failed := range f.takeFinalFailures(ctx, result.Matches) {
-			result.Lists.FinalFailures = append(result.Lists.FinalFailures, failed.Change)
-		}
-	}
-
-	result.Lists.page, result.Lists.Missing = FirstPageNumber, f.missing
-	result.dropListedChanges()
 	return result
 }
 

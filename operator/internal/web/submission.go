@@ -69,13 +69,14 @@ func (ui *webUI) submitOnce(r *http.Request, visitor visitor) view {
 }
 
 // explainRepeat reports whether the visitor has taken the form's action since they got the form. A
-// record doesn't say which group or edit it was about, so the view offers the change again if it can
-// still be made.
+// record doesn't say which edit it was about, so the view offers the change again if it can still be
+// made.
 func explainRepeat(r *http.Request, visitor visitor) (view, bool) {
 	req := requestFrom(r.URL.Query())
-	_, bookmark, _ := strings.Cut(r.PostFormValue(fieldTicket), " ")
+	_, bookmarkText, _ := strings.Cut(r.PostFormValue(fieldTicket), " ")
+	bookmark := change.ParseBookmark(bookmarkText)
 
-	record := change.ParseBookmark(bookmark).FindChange(r.Context(), visitor.store, visitor.name, req.ActionName)
+	record := bookmark.FindChange(r.Context(), visitor.store, visitor.name, req.ActionName)
 	if record == nil {
 		return view{}, false
 	}
@@ -85,6 +86,9 @@ func explainRepeat(r *http.Request, visitor visitor) (view, bool) {
 	current, err := change.Prepare(r.Context(), visitor.writer, req)
 	if err != nil {
 		return messageView(http.StatusConflict, "You've already dealt with this item.", text), true
+	}
+	if bookmark.IsForOtherGroup(r.Context(), visitor.name, current) {
+		return view{}, false
 	}
 	return confirmationView(current).withProblem(http.StatusConflict, text), true
 }

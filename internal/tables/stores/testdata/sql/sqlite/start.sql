@@ -108,7 +108,7 @@ alter table main.idempotency_call add column subscriber_id text collate binary;
 alter table main.idempotency_call add column event_id text collate binary;
 alter table main.idempotency_call add column ordering_key blob;
 
-insert or ignore into main.idempotency_schema values (7);
+insert or ignore into main.idempotency_schema select 7 from pragma_table_info('idempotency_claim', 'main') where name = 'ordering_key';
 
 -- Migrate
 -- For the history of an ordering key. Failures need no index, since there are at most 1,000 for each subscriber.
@@ -119,7 +119,7 @@ create index if not exists main.idempotency_call_history on idempotency_call (or
 -- For Purge.
 create index if not exists main.idempotency_call_age on idempotency_call (subscriber_id, begun_at) where subscriber_id is not null;
 
-insert or ignore into main.idempotency_schema values (8);
+insert or ignore into main.idempotency_schema select 8 from pragma_table_info('idempotency_claim', 'main') where name = 'ordering_key';
 
 -- Migrate
 commit;
