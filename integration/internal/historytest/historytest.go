@@ -74,7 +74,18 @@ func (s *Shop) PlaceFourOrders() {
 	s.AwaitSteps("4711", complete...)
 	s.AwaitSteps("4712", with(emailed, "stuck parked shop.label")...)
 	s.AwaitSteps("4713", with(placed, "stuck call shop.charge payment.capture", "stuck parked shop.charge payment.capture")...)
-	s.AwaitSteps("4714", with(complete, "stuck outbox labels")...)
+	s.awaitRefusal("4714")
+}
+
+// awaitRefusal outwaits another error, with which the outbox holds back labels while the service starts.
+func (s *Shop) awaitRefusal(order string) {
+	s.t.Helper()
+	s.AwaitSteps(order, with(complete, "stuck outbox labels")...)
+	await.True(s.t, func() bool {
+		return slices.ContainsFunc(readHistory(s.t, s.Store, order).Steps, func(found step) bool {
+			return strings.Contains(found.Error, "larger than the broker's limit")
+		})
+	})
 }
 
 func testExplainsEachOrder(t *testing.T, d dbtest.Driver) {
@@ -144,11 +155,12 @@ func testKeepsOperatorsChanges(t *testing.T, d dbtest.Driver) {
 
 func testEachBlockedKeyIsStuck(t *testing.T, d dbtest.Driver) {
 	s := OpenShop(t, d, nil)
-	for _, order := range []string{"1", "2"} {
-		s.Place(order, TooLarge)
-		s.AwaitSteps(order, with(complete, "stuck outbox labels")...)
-	}
-	require.Contains(t, s.find("1", "stuck outbox labels").Error, "larger than the broker's limit")
+	s.Place("1", TooLarge)
+	s.awaitRefusal("1")
+
+	s.Place("2", TooLarge)
+	s.AwaitSteps("2", with(complete, "stuck outbox labels")...)
+	s.awaitRefusal("1")
 }
 
 func testParkingHasAnotherKey(t *testing.T, d dbtest.Driver) {
