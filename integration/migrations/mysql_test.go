@@ -35,7 +35,7 @@ func TestMigrateOnMySQL(t *testing.T) {
 		handlers.Go(func() {
 			for wait.Sleep(ctx, 250*time.Millisecond) {
 				handlers.Go(func() {
-					if _, err := pool.ExecContext(t.Context(), handle); err != nil {
+					if _, err := pool.ExecContext(context.WithoutCancel(ctx), handle); err != nil {
 						t.Error(err)
 					}
 				})

@@ -68,7 +68,7 @@ func TestColumnsAreAddedBesideTraffic(t *testing.T) {
 		for range 3 {
 			handlers.Go(func() {
 				for ctx.Err() == nil {
-					_, err := db.ExecContext(t.Context(), strings.ReplaceAll(insertRandomClaim, "{schema}", db.Schema)+"; select pg_sleep(0.8)")
+					_, err := db.ExecContext(context.WithoutCancel(ctx), strings.ReplaceAll(insertRandomClaim, "{schema}", db.Schema)+"; select pg_sleep(0.8)")
 					if err != nil {
 						t.Error(err)
 						return

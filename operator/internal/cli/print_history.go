@@ -71,12 +71,12 @@ func (p printer) printStepDetails(step report.Step) {
 
 // detailsCommand returns the command that explains a step and says how to repair it.
 func detailsCommand(step report.Step) string {
-	switch {
-	case step.Kind == report.StepParked:
+	switch step.Kind {
+	case report.StepParked:
 		return cmdline.Format("parked", fmt.Sprintf("%+d", step.Number))
-	case step.Kind == report.StepOutbox, step.Kind == report.StepSetAside:
+	case report.StepOutbox, report.StepSetAside:
 		return cmdline.Format("outbox", step.Outbox, strconv.FormatInt(step.Number, 10))
-	case step.Kind == report.StepDelayed, step.Kind == report.StepAwaited:
+	case report.StepDelayed, report.StepAwaited:
 		return cmdline.Format("status")
 	default:
 		return cmdline.Format("event", step.Subject())
