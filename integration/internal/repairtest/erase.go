@@ -93,7 +93,12 @@ func replayErasure(t *testing.T, s *service) {
 			(3, 5, '(ola@example.com)', null, null, null)`)
 	count := func(table string) int { return dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_"+table) }
 
-	dbtest.ExecuteAll(t, s.Pool, manualtest.Block(t, "sql", "idempotency_replay_copy", "kari@example.com"))
+	// The column for ordering keys only arrives with the first replay after an upgrade.
+	statements := manualtest.Block(t, "sql", "idempotency_replay_copy", "kari@example.com")
+	dbtest.ExecuteAll(t, s.Pool, statements, "alter table idempotency_replay_event add column ordering_key bytea",
+		"insert into idempotency_replay_event values (3, 'paid/1', 'kari@example.com')", statements)
+
+	require.Equal(t, 1, count("replay_event"))
 
 	for _, table := range []string{"replay", "replay_event", "replay_copy"} {
 		require.Zero(t, count(table+" r where r::text like '%kari%'"), table)
