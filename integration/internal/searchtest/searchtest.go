@@ -67,7 +67,9 @@ func wholeWordsComeFirst(t *testing.T, d dbtest.Driver) {
 		ids = append(ids, fmt.Sprint("O-104", i))
 	}
 	db.insert(t, claimColumns, len(ids), func(i int) string { return fmt.Sprintf("'shipping', '%s', 'orders', %s", ids[i], db.at(i)) })
-	db.insert(t, "idempotency_call", len(ids), func(i int) string { return fmt.Sprintf("'pay', '%s', '1', '1', %s, 1, '', %[2]s, null, null, null", ids[i], db.at(i)) })
+	db.insert(t, "idempotency_call", len(ids), func(i int) string {
+		return fmt.Sprintf("'pay', '%s', '1', '1', %s, 1, '', %[2]s, null, null, null", ids[i], db.at(i))
+	})
 
 	claims, err := db.search.Claims(t.Context(), "O-104", 3)
 	require.NoError(t, err)

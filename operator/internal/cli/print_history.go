@@ -78,7 +78,7 @@ func detailsCommand(step report.Step) string {
 		return cmdline.Format("outbox", step.Outbox, strconv.FormatInt(step.Number, 10))
 	case report.StepDelayed, report.StepAwaited:
 		return cmdline.Format("status")
-	default:
-		return cmdline.Format("event", step.Subject())
+	case report.StepFailed, report.StepCall, report.StepUnpublished, report.StepChange:
 	}
+	return cmdline.Format("event", step.Subject())
 }
