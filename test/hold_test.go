@@ -13,26 +13,32 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/limits"
 )
 
 // enforcingStore lets the MemStore refuse a paused handler's claims, and counts the refusals.
+// A store that embeds a MemStore would get no batches.
 type enforcingStore struct {
-	*watchedStore
-	refusals atomic.Int64
+	customStore
+	mem     *idempotencytest.MemStore
+	latency time.Duration
+
+	refusals, batches atomic.Int64
 }
 
 func (s *enforcingStore) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
-	tx, record, err := s.MemStore.Claim(ctx, c)
+	<-time.After(s.latency)
+	tx, record, err := s.mem.Claim(ctx, c)
 	return tx, record, s.count(err)
 }
 
 func (s *enforcingStore) ClaimBatch(ctx context.Context, claims []idempotency.Claim) (idempotency.Tx, []*idempotency.Record, error) {
-	// The delay lets the next batch fill up.
-	<-time.After(time.Millisecond)
-	tx, records, err := s.MemStore.ClaimBatch(ctx, claims)
+	s.batches.Add(1)
+	<-time.After(s.latency)
+	tx, records, err := s.mem.ClaimBatch(ctx, claims)
 	return tx, records, s.count(err)
 }
 
@@ -56,7 +62,7 @@ type enforced struct {
 func newEnforced(t *testing.T) *enforced {
 	t.Helper()
 	e := &enforced{pausable: newPausable(t)}
-	e.db = &enforcingStore{watchedStore: e.store}
+	e.db = &enforcingStore{customStore: e.store, mem: e.store.MemStore}
 	e.Middleware = e.newMiddleware(e.db)
 	dead, poison := poisonQueue(t)
 	e.dead = dead
@@ -105,6 +111,8 @@ func TestRefusedEventsWaitQuietly(t *testing.T) {
 			e.addConsumer("shipping", "orders", createLabel)
 		},
 		"Batches": func(e *enforced) {
+			// A batch fills up while the first event is being claimed.
+			e.db.latency = time.Millisecond
 			e.Install(e.Router)
 			idempotency.AddBatchHandler(e.Router, "shipping", "orders", e.eager(), func(msgs []*message.Message) error {
 				for _, msg := range msgs {
@@ -136,6 +144,7 @@ func TestRefusedEventsWaitQuietly(t *testing.T) {
 			wait(2 * limits.PauseInterval)
 
 			require.Len(t, e.store.Effects(), 6)
+			require.Equal(t, name == "Batches", e.db.batches.Load() > 0)
 			require.Zero(t, e.setbacks.Load())
 			require.Empty(t, e.dead.uuids())
 			require.Equal(t, []string{isPaused, isResumed}, e.logs.With("the handler "))

@@ -21,7 +21,10 @@ import (
 
 // This file has the scenarios of handlers that return nil after a deadline.
 
-const threeRows = "select 1 union all select 2 union all select 3"
+const (
+	threeRows     = "select 1 union all select 2 union all select 3"
+	onAnotherPool = "optional query on another pool"
+)
 
 // lateStep is what a handler does after it has written one label. On the first delivery, the Timeout
 // expires during mail, which takes no context and succeeds.
@@ -40,8 +43,16 @@ func testTimeout(t *testing.T, d dbtest.Driver) {
 		}
 
 		for name, step := range harmless {
-			require.Equal(t, 1, deliver(step), name)
+			runs := deliver(step)
 			require.Equal(t, 1, db.takeLabels(t), name)
+
+			// Which pool refused a query only shows in the stores' mutexes. If another test's thread is
+			// descheduled while it holds one, the middleware reruns the handler to be safe.
+			if name == onAnotherPool && runs > 1 {
+				runs = deliver(step)
+				require.Equal(t, 1, db.takeLabels(t), name)
+			}
+			require.Equal(t, 1, runs, name)
 		}
 		for name, step := range costly {
 			require.Equal(t, 2, deliver(step), name)
@@ -69,9 +80,10 @@ func (db database) lateSteps(t *testing.T, otherPool *sql.DB) (harmless, costly 
 			slowCall(ctx)
 			require.Error(t, ctx.Err())
 		},
-		"optional query on another pool": func(ctx context.Context, mail func()) {
+		onAnotherPool: func(ctx context.Context, mail func()) {
 			mail()
-			require.Error(t, dbtest.ErrorOf(otherPool.ExecContext(ctx, read)))
+			_, err := otherPool.ExecContext(ctx, read)
+			require.ErrorIs(t, err, ctx.Err())
 		},
 		"shorter timeout of an optional query": func(ctx context.Context, mail func()) {
 			optional, cancel := context.WithTimeout(ctx, 0)
