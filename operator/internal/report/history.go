@@ -61,10 +61,10 @@ func (h *History) Summary() string {
 		return "1 step needs attention."
 	case stuck > 1:
 		return display.Plural(stuck, "step") + " need attention."
-	case h.isMentioned:
-		return "No step needs attention, but the problems below mention this key."
 	case len(h.Gaps) > 0:
 		return "None of the steps that were found needs attention, but the search was incomplete."
+	case h.isMentioned:
+		return "No step needs attention, but the problems below mention this key."
 	case waiting == 1:
 		return "Nothing needs attention, and 1 step is waiting."
 	case waiting > 1:
