@@ -216,7 +216,7 @@ func (r *failureReporter) update(ctx context.Context, attempt *outboxes.Attempt)
 		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 		defer cancel()
 
-		isSaved, updateErr = writer.Update(ctx, d.FailureSession(conn), attempt, r.failing()...)
+		isSaved, updateErr = writer.Update(ctx, d.FailureSession(conn), attempt, r.failing())
 		if errors.Is(updateErr, outboxes.ErrNoFailureTable) {
 			// Failing the transaction would discard a healthy connection.
 			return nil

@@ -27,7 +27,7 @@ func (m *Meter) outboxFailure(t *testing.T, catalogue int) {
 	writer := outboxes.NewFailureWriter(m.Dialect, m.parts.Tables.Schema+name, false)
 	save := func(text string) error {
 		return m.parts.Tables.Write(ctx, func(conn tables.Conn) error {
-			return dbtest.ErrorOf(writer.Update(ctx, session{conn}, &outboxes.Attempt{Number: first.Number, Error: text}))
+			return dbtest.ErrorOf(writer.Update(ctx, session{conn}, &outboxes.Attempt{Number: first.Number, Error: text}, nil))
 		})
 	}
 

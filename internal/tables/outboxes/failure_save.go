@@ -45,7 +45,7 @@ func NewFailureWriter(d tables.Dialect, qualifiedTable string, isSharded bool) F
 // Update saves attempt, unless it's nil or the saved failure outranks it, and deletes a failure
 // whose message has left the outbox. It reports whether a failure is saved afterwards. failing has the
 // numbers of all the messages that have failed lately, in order.
-func (w FailureWriter) Update(ctx context.Context, s Session, attempt *Attempt, failing ...int64) (bool, error) {
+func (w FailureWriter) Update(ctx context.Context, s Session, attempt *Attempt, failing []int64) (bool, error) {
 	log, err := w.findLog(ctx, s)
 	if err != nil {
 		return false, err

@@ -29,7 +29,7 @@ func TestGoldenFailure(t *testing.T) {
 		f := server.NewFile()
 		writer := d.FailureWriter()
 
-		isSaved, err := writer.Update(t.Context(), unboundSession{server.DB}, &outboxes.Attempt{Number: 1})
+		isSaved, err := writer.Update(t.Context(), unboundSession{server.DB}, &outboxes.Attempt{Number: 1}, nil)
 
 		f.Add("Update")(err)
 		require.True(t, isSaved)
