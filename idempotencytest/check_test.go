@@ -64,11 +64,11 @@ func TestRunChecksTheResultOfTheProductionSetup(t *testing.T) {
 // Run reuses its databases, where a leftover publisher would keep the next service from opening its outbox.
 func TestRunStopsTheOutboxWithTheService(t *testing.T) {
 	t.Parallel()
-	starts := 0
+	url, starts := pgtest.URL(t), 0
 
 	failure := failureOf(t, func(tb testing.TB) {
 		tb.Helper()
-		idempotencytest.Run(tb, pgtest.URL(t), func(s *idempotencytest.Service) *message.Router {
+		idempotencytest.Run(tb, url, func(s *idempotencytest.Service) *message.Router {
 			store, err := postgres.Open(t.Context(), s.Pool())
 			require.NoError(t, err)
 			idem := newMiddleware(t, store)
