@@ -26,8 +26,7 @@ import (
 // Metrics, retention, pausing, parking and the outbox are all enabled, and each event has its own
 // ordering key. Eight events are in flight, and there's no broker. MariaDB runs with
 // multiStatements=true at Read Committed, and needs more round trips without those settings. The
-// manual quotes the median of nine paired rounds, in which the difference in CPU time between the two
-// PostgreSQL stores is within the noise.
+// difference in CPU time between the two PostgreSQL stores is within the noise.
 func BenchmarkProduction(b *testing.B) {
 	const events = 1000
 
