@@ -139,8 +139,10 @@ func (j jsonColumn) Scan(value any) error {
 }
 
 // rootName is the quoted, schema-qualified name of the table that the row c of pg_class
-// is, or is a partition of.
-const rootName = `(pg_identify_object('pg_class'::regclass, coalesce(pg_partition_root(c.oid), c.oid), 0)).identity`
+// is, or is a partition of. pg_identify_object gives the same name, but crashes the server if another
+// session is dropping the table's schema.
+const rootName = `(select quote_ident(ns.nspname) || '.' || quote_ident(root.relname)
+	from pg_class root join pg_namespace ns on ns.oid = root.relnamespace where root.oid = coalesce(pg_partition_root(c.oid), c.oid))`
 
 // isUserTable is true if the row c of pg_class is a table that belongs neither to PostgreSQL nor to
 // the replay. A handler can only write to an outbox by bypassing the replay, so those count.

@@ -6,6 +6,8 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
 // arguments gives a statement the types of the handler's arguments, whether or not it uses them.
@@ -359,5 +361,21 @@ func TestRebuild(t *testing.T) {
 	out := s.succeeds(rebuild)
 	require.Contains(t, out, "Leave out 1 records")
 	s.archive = want
+	s.requireRight()
+}
+
+// While another session drops a schema, PostgreSQL's caches can have a table but no longer its schema.
+func TestReplayBesideASchemaThatIsBeingDropped(t *testing.T) {
+	t.Parallel()
+	config := pgtest.Config(t, 4)
+	config.ConnConfig.Database = pgtest.Database(t, "")
+	s := &shop{t: t, statement: createLabel}
+	s.connect(config)
+	s.sql(schema)
+	s.sql("create schema tenant; create table tenant.label (id int); delete from pg_namespace where nspname = 'tenant'")
+	s.incident()
+
+	s.succeeds(whole)
+
 	s.requireRight()
 }
