@@ -8,7 +8,7 @@ require (
 	github.com/ThreeDotsLabs/watermill-amqp/v3 v3.0.2
 	github.com/rabbitmq/amqp091-go v1.17.0
 	github.com/stretchr/testify v1.12.1
-	github.com/watermill-idempotency/idempotency v0.0.0-20270110045640-71f5241d7ad5
+	github.com/watermill-idempotency/idempotency v0.0.0-20270110063329-2e8ae272a7d4
 	go.uber.org/goleak v1.3.0
 )
 

@@ -30,7 +30,7 @@ require (
 	github.com/stretchr/testify v1.12.1
 	github.com/uptrace/bun v1.3.0
 	github.com/uptrace/bun/dialect/pgdialect v1.3.0
-	github.com/watermill-idempotency/idempotency v0.0.0-20270110045640-71f5241d7ad5
+	github.com/watermill-idempotency/idempotency v0.0.0-20270110063329-2e8ae272a7d4
 	github.com/watermill-idempotency/idempotency/amqpmessage v0.0.0-00010101000000-000000000000
 	github.com/watermill-idempotency/idempotency/kafkamessage v0.0.0-00010101000000-000000000000
 	github.com/watermill-idempotency/idempotency/metrics v0.0.0-00010101000000-000000000000

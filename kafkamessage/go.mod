@@ -7,7 +7,7 @@ require (
 	github.com/ThreeDotsLabs/watermill v1.5.3
 	github.com/ThreeDotsLabs/watermill-kafka/v3 v3.1.2
 	github.com/stretchr/testify v1.12.1
-	github.com/watermill-idempotency/idempotency v0.0.0-20270110045640-71f5241d7ad5
+	github.com/watermill-idempotency/idempotency v0.0.0-20270110063329-2e8ae272a7d4
 	go.uber.org/goleak v1.3.0
 )
 
