@@ -364,7 +364,8 @@ func TestRebuild(t *testing.T) {
 	s.requireRight()
 }
 
-// While another session drops a schema, PostgreSQL's caches can have a table but no longer its schema.
+// While another session drops a schema, a query can find a table whose schema is already gone. The test
+// makes that moment last by deleting only the schema's row from the catalog.
 func TestReplayBesideASchemaThatIsBeingDropped(t *testing.T) {
 	t.Parallel()
 	config := pgtest.Config(t, 4)

@@ -20,7 +20,7 @@ import (
 )
 
 // enforcingStore lets the MemStore refuse a paused handler's claims, and counts the refusals.
-// A store that embeds a MemStore would get no batches.
+// It doesn't embed the MemStore, because the middleware sends no batches to such a wrapper.
 type enforcingStore struct {
 	customStore
 	mem     *idempotencytest.MemStore
